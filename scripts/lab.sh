@@ -217,6 +217,8 @@ run_there() {
 destroy() {
     local machine
     for machine in $(machines); do
+        # An interrupted run has removed it.
+        [ -e "/run/netns/$(space "$machine")" ] || continue
         halt "$machine"
         if [ -d "$(data "$machine")" ]; then
             within "$machine" "$folder/bin/kijabi" --log=error down --data-dir "$(data "$machine")"

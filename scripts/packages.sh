@@ -19,6 +19,7 @@ packages() {
         node) echo containerd runc containernetworking-plugins nftables iptables iproute2 busybox e2fsprogs curl ;;
         kubectl) echo kubernetes-client ;;
         run) packages node; packages kubectl ;;
+        registry) echo docker-registry ;;
         pip) echo python3 python3-pip ;;
         clients) echo python3 python3-pip nodejs npm procps ;;
         lint) echo python3 python3-pip shellcheck ;;

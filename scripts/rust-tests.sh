@@ -14,19 +14,18 @@ trap 'rm -rf "$work"' EXIT
 export KIJABI_COUNTS=${KIJABI_COUNTS:-$work/counts}
 
 # The patterns below match the beginning of `DIRECTORY/PROGRAM TEST`.
-end_to_end='tests/it|agent/node/it'
-in_short='tests/it (clients|store_clients|store_failover|tour::three_masters|walkthrough::the_newest)'
-privileged='agent/node/it|agent/node/kijabi_agent .*volume::'
-privileged+='|tests/it (bench_suite|draining|machine_figures|machines|packages|(machine_)?recovery|services|streams)::'
-privileged+='|tests/it (control_plane::a_program_in_a_pod|crash::sigkill|walkthrough)'
+end_to_end='tests/it'
+in_short='tests/it (store_clients|store_failover|tour::three_masters)'
+privileged='agent/node/kijabi_agent .*volume::'
+privileged+='|tests/it bench_suite::'
 privileged+='|tests/it store_(disk_full|faults|lines::members_come_from)'
 # etcd's log does not fit into the 64 MiB that containers have there by default.
 (($(df --block-size=1M --output=avail /dev/shm | tail -n 1) >= 1024)) || privileged+='|tests/it bench::a_comparison'
 # These load their rules into a network namespace.
 unshare --map-root-user --net nft list ruleset >/dev/null 2>&1 ||
-    privileged+='|agent/network/.*(the_kernel_takes|a_pods_second_address_has|the_longest_names_fit)'
+    privileged+='|agent/network/.*(the_kernel_|a_pods_second_address_has|the_longest_names_fit)'
 of_etcd_3_4='store/server/(auth differential|it membership_etcdctl)'
-of_etcd_3_4+='|tests/it (bench_suite|recovery|store_(backup|differential|etcdctl|hash|proxy|txns))'
+of_etcd_3_4+='|tests/it (bench_suite|store_(backup|differential|etcdctl|hash|proxy|txns))'
 has_etcd_3_4=false
 if [[ $(etcd --version) == *"Version: 3.4."* || ${KIJABI_TEST_ALL:-} == 1 ]]; then
     has_etcd_3_4=true
@@ -53,13 +52,9 @@ plan() {
             continue
         fi
         case "$name $test" in
-            # It bounds how long a failover takes.
-            "tests/it machines::"*) job=alone ;;
             # Each loads several servers.
             "tests/it "*store_* | "tests/it "*bench*) job=pool-1-store-$((++jobs % ((cores + 1) / 2))) ;;
-            # Their nodes share the machine's cgroups and directories.
-            "tests/it "* | "agent/node/it "*) job=pool-1-cluster ;;
-            *simulation/seeds*) job=pool-2-$((++jobs)) ;;
+            "tests/it "* | *simulation/seeds*) job=pool-2-$((++jobs)) ;;
             *) small+=("$test") && continue ;;
         esac
         echo "$name $program $test" >>"$work/$job"
@@ -104,5 +99,4 @@ done <"$work/programs"
 # Most tests wait for much of their time.
 # shellcheck disable=SC2016 # the inner shell expands it
 printf '%s\0' "$work"/pool-* | xargs -0 -n 1 -P $((cores * 3 / 2)) bash -c 'run_job "$0"'
-[ ! -e "$work/alone" ] || run_job "$work/alone"
 awk '$2 { exit 1 }' "$KIJABI_COUNTS"

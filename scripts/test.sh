@@ -39,12 +39,12 @@ else
     obstacle=$(container_obstacle)
 fi
 
-require_room 16000
+if [ "$size" = short ]; then require_room 7000; else require_room 16000; fi
 ignored=()
 if [ -z "$obstacle" ] && [ "$size" = short ]; then
     echo "The main tests will run. No service is started or enabled."
     scope=all
-    stage "install" scripts/install.sh build run check clients
+    stage "install" scripts/install.sh build run check clients registry
     stage "clients" scripts/clients.sh
 elif [ -z "$obstacle" ]; then
     is_debian_12 || echo "The cluster tests that compare with etcd expect that of Debian 12, version 3.4."
@@ -92,12 +92,21 @@ fi
 [ -n "${KIJABI_GO_MODULES:-}" ] ||
     echo "SKIPPED round_trips of kijabi-model: set KIJABI_GO_MODULES to what scripts/kubernetes.sh --download prints"
 # Without pytest, a function with parameters counts as one test.
-leave_out() { echo "0 0 $(grep -rh --include='test_*.py' --exclude-dir={hosts,release,vm} '^def test_' "$1" | wc -l)" >>"$KIJABI_COUNTS"; }
+count() { env -C tests/cluster grep -rh --include='test_*.py' --exclude-dir={hosts,release,vm} '^def test_' /dev/null "$@" | wc -l; }
+leave_out() { echo "0 0 $1" >>"$KIJABI_COUNTS"; }
 if [ "$scope $size" = "all full" ]; then
     counted_stage "cluster tests" scripts/cluster-tests.sh --durations=10 "${ignored[@]}" || failed+=(cluster)
-    [ ${#ignored[@]} -eq 0 ] || leave_out tests/cluster/node/test_runtime.py
+    [ ${#ignored[@]} -eq 0 ] || leave_out "$(count node/test_runtime.py)"
 else
-    leave_out tests/cluster
+    chosen=(apiserver/core apiserver/test_recorded_answers.py)
+    [ "$scope" = crates ] || chosen+=(cli/test_stock_clients.py cli/test_up.py)
+    [ "$scope" != all ] || chosen+=(cli/test_first_steps.py)
+    if scripts/install.sh pip && scripts/cluster-tests.sh python >/dev/null; then
+        counted_stage "cluster tests" scripts/cluster-tests.sh alone "${chosen[@]}" -k 'not older-' || failed+=(cluster)
+    else
+        chosen=() obstacle+="${obstacle:+, and }no pytest"
+    fi
+    leave_out $(($(count .) - $(count "${chosen[@]}")))
     echo "== 'make test-all' runs more, as root on a Debian host${obstacle:+; here: $obstacle}"
 fi
 awk -v stages="${failed[*]:+; failed stages: ${failed[*]}}" '{ passed += $1; failed += $2; left += $3 }

@@ -9,6 +9,7 @@ import pytest
 pytest.register_assert_rewrite("harness")
 
 from harness import Api, Kubectl  # noqa: E402
+from harness.servers import Servers  # noqa: E402
 
 pytest_plugins = ["harness.selection"]
 
@@ -40,6 +41,12 @@ def module_api(admin):
     """Like `api`, for objects that the tests of one file share."""
     with _scope(admin) as api:
         yield api
+
+
+@pytest.fixture
+def servers():
+    with Servers() as servers:
+        yield servers
 
 
 @pytest.fixture

@@ -148,3 +148,12 @@ pub fn succeed(command: &mut Command) -> String {
     );
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
+
+/// Where `scripts/clients.sh` keeps the clients.
+pub fn clients_folder() -> PathBuf {
+    if let Some(folder) = std::env::var_os("KIJABI_CLIENTS") {
+        return folder.into();
+    }
+    let home = std::env::var_os("HOME").expect("HOME is set");
+    Path::new(&home).join(".cache/kijabi/clients")
+}

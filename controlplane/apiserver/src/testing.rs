@@ -130,13 +130,8 @@ impl Gate {
 pub(crate) fn openssl(arguments: &str, key: &str) -> String {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("key.pem"), key).unwrap();
-    openssl_in(folder.path(), arguments)
-}
-
-/// The same with the files of `folder`.
-pub(crate) fn openssl_in(folder: &Path, arguments: &str) -> String {
     let mut command = Command::new("openssl");
-    command.args(arguments.split_whitespace()).current_dir(folder);
+    command.args(arguments.split_whitespace()).current_dir(&folder);
     let done = command.output().unwrap();
     assert!(done.status.success(), "{arguments}: {}", String::from_utf8_lossy(&done.stderr));
     String::from_utf8(done.stdout).unwrap()

@@ -5,12 +5,6 @@ import pytest
 from harness.servers import Servers
 
 
-@pytest.fixture
-def servers():
-    with Servers() as servers:
-        yield servers
-
-
 @pytest.fixture(scope="module")
 def bare():
     """An API server without controllers, shared by the tests of a file."""

@@ -1,21 +1,15 @@
 """Builders that the tests of the API server share."""
 
-import contextlib
+import base64
 
-import pytest
+from harness import Api, pod
+from harness.lab import run
+from harness.objects import named, rejected
 
-from harness import ApiError, pod
-
-
-@contextlib.contextmanager
-def refused(code, text=""):
-    with pytest.raises(ApiError) as caught:
-        yield caught
-    assert caught.value.code == code and text in caught.value.message, str(caught.value)[:2000]
-
-
-def named(name, **fields):
-    return {"metadata": {"name": name}, **fields}
+CLIENT_SIGNER = "kubernetes.io/kube-apiserver-client"
+NODE_SIGNER = f"{CLIENT_SIGNER}-kubelet"
+BOOTSTRAPPERS = "system:bootstrappers:kubeadm:default-node-token"
+refused = rejected
 
 
 def deployment(name, replicas=1):
@@ -80,3 +74,24 @@ def webhook(api, servers, name, answer, **fields):
 
 def hooked(name):
     return {"metadata": {"generateName": "hooked-", "labels": {"hook": name}}}
+
+
+def signing_request(name: str, signer: str, subject: str, key: str = "/dev/null", **spec: object) -> dict:
+    """A CertificateSigningRequest for a client. Its new key is written to the file `key`."""
+    pem = run(*f"openssl req -new -newkey rsa:2048 -nodes -subj {subject} -keyout {key}".split())
+    spec |= {"request": base64.b64encode(pem.encode()).decode(), "signerName": signer}
+    spec["usages"] = ["digital signature", "key encipherment", "client auth"]
+    return named(name, apiVersion="certificates.k8s.io/v1", kind="CertificateSigningRequest", spec=spec)
+
+
+def bootstrap_token(api: Api, id: str, **data: str) -> str:
+    data |= {"token-id": id, "token-secret": "0123456789abcdef", "auth-extra-groups": BOOTSTRAPPERS}
+    data |= {"usage-bootstrap-authentication": "true", "usage-bootstrap-signing": "true"}
+    secret = named(f"bootstrap-token-{id}", type="bootstrap.kubernetes.io/token", stringData=data)
+    api.within("kube-system").secrets.create(secret)
+    return f"{id}.{data['token-secret']}"
+
+
+def whoami(api: Api, **headers: str) -> dict:
+    path = "/apis/authentication.k8s.io/v1/selfsubjectreviews"
+    return api.request("POST", path, json={}, headers=headers).json()["status"]["userInfo"]

@@ -4,6 +4,8 @@ import contextlib
 import json
 import re
 
+import pytest
+
 from apiserver.recording import CASES, differences, replay
 from harness import eventually
 
@@ -12,6 +14,25 @@ RECORDED_PORT = "16443"
 ADDITIONS = re.compile(r"kijabi|^kubeadm:|^kube-proxy$|metrics\.k8s\.io$|metrics-reader$")
 # The default roles are those of the program, at any API level.
 LATER_RIGHTS = re.compile(r"trust-?bundle|podcertificaterequest|devicetaintrules|storage-version-migrator")
+# What 1.37 adds: groups and resources, and the fields of the gates HPAGeneration and VolumeLimitScaling.
+LATER_APIS = re.compile(
+    r"(v1\.)?storagemigration|clustertrustbundles|podcertificaterequests|devicetaintrules"
+)
+LATER_FIELDS = re.compile(
+    r'(hpa\.\S+\.generation: 1|SchedulingIfMissing: (false|{})) instead of "\(absent\)"$'
+)
+
+
+def without_later_apis(value):
+    def is_later(item):
+        names = item.get("metadata", item) if isinstance(item, dict) else {}
+        return LATER_APIS.match(str(names.get("name") or names.get("resource")))
+
+    if isinstance(value, list):
+        return [without_later_apis(item) for item in value if not is_later(item)]
+    if isinstance(value, dict):
+        return {key: without_later_apis(item) for key, item in value.items()}
+    return value
 
 
 def without_additions(answer):
@@ -34,7 +55,7 @@ def without_additions(answer):
     return answer
 
 
-def remaining(api, case):
+def remaining(api, case, level):
     wanted = json.loads(json.dumps(case["answer"]).replace(RECORDED_PORT, api.server.rpartition(":")[2]))
     got = without_additions(replay(api, case))
     match case["name"]:
@@ -47,17 +68,21 @@ def remaining(api, case):
             del wanted["json"]["status"]["nonResourceRules"][0]
         case "immutable: pod node":
             wanted = json.loads(json.dumps(wanted).replace("-180,7 +180,7", "-162,7 +162,7"))
-    return list(differences(wanted, got, case["name"]))
+    if level:
+        return list(differences(wanted, got, case["name"]))
+    found = differences(wanted, without_later_apis(got), case["name"])
+    return [it for it in found if not LATER_FIELDS.search(it)]
 
 
-def test_answers_are_those_of_kubernetes(servers):
+@pytest.mark.parametrize("level", ["1.36", ""], ids=["recorded", "default"])
+def test_answers_are_those_of_kubernetes(servers, level):
     issuer = "--service-account-issuer=https://kubernetes.default.svc"
-    api = servers.apiserver("--anonymous-auth", issuer, "--emulated-version=1.36")
+    api = servers.apiserver("--anonymous-auth", issuer, f"--emulated-version={level}")
     found = []
     for case in CASES:
         if case["method"] == "GET" and re.search("flowcontrol|apiregistration|apiextensions", case["path"]):
             # The server writes these in the background.
             with contextlib.suppress(AssertionError):
-                eventually(lambda: not remaining(api, case), timeout=30)
-        found += remaining(api, case)
+                eventually(lambda: not remaining(api, case, level), timeout=30)
+        found += remaining(api, case, level)
     assert not found, "\n".join(found)

@@ -9,18 +9,11 @@ import requests
 
 from harness import eventually, lab
 from harness.commands import Shell
-from harness.servers import Servers
 
 NEW = "openssl req -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256".split()
 SUBJECT = "/O=system:masters/CN=jane"
 # Without extensions, OpenSSL before 3.2 makes X.509 version 1.
 FORMS = {"no-extensions": "", "marked-as-ca": "basicConstraints=critical,CA:TRUE"}
-
-
-@pytest.fixture
-def servers():
-    with Servers() as servers:
-        yield servers
 
 
 def cluster_ca():

@@ -92,12 +92,18 @@ class Api:
     def request(self, method, path, check=True, **options):
         """Returns the `requests` response. With `check`, a failure raises ApiError."""
         response = self.session.request(method, self.server + path, **{"timeout": TIMEOUT, **options})
+        if response.status_code == 401:
+            # The server hangs up on such a client.
+            self.session.close()
         if check and not response.ok:
             raise ApiError(response)
         return response
 
     def get(self, path, **params):
         return self.request("GET", path, params=params).json()
+
+    def code(self, path: str, method: str = "GET") -> int:
+        return self.request(method, path, check=False).status_code
 
     def resource(self, name, api_version=None):
         """Finds a resource by its plural or its kind, in the preferred version unless one is given."""
@@ -274,7 +280,4 @@ class Resource:
         return self.wait(name, holds)
 
     def wait_gone(self, name):
-        def gone():
-            return self.api.request("GET", self.path(name), check=False).status_code == 404
-
-        eventually(gone, f"the deletion of {self.plural}/{name}")
+        eventually(lambda: self.api.code(self.path(name)) == 404, f"the deletion of {self.plural}/{name}")

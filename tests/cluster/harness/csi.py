@@ -19,11 +19,15 @@ from .api import ApiError
 STAGE_UNSTAGE_VOLUME, GET_VOLUME_STATS, EXPAND_VOLUME = 1, 2, 3
 
 
+def _varint(value: int) -> bytes:
+    return bytes([value]) if value < 128 else bytes([value & 127 | 128]) + _varint(value >> 7)
+
+
 def field(number, value):
-    """Encodes a protobuf field: an integer below 128, or as many bytes."""
+    """Encodes a protobuf field: an integer, a text or bytes."""
     if isinstance(value, int):
-        return bytes([number << 3, value])
-    return bytes([number << 3 | 2, len(value)]) + os.fsencode(value)
+        return bytes([number << 3]) + _varint(value)
+    return bytes([number << 3 | 2]) + _varint(len(value)) + os.fsencode(value)
 
 
 class Message(collections.defaultdict):

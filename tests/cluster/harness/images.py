@@ -71,13 +71,10 @@ def _call(method, url, **options):
 
 def push(name, files=None, **config):
     """Pushes busybox plus `files` as `name:tag` and returns that. Keywords set Cmd, User and so on."""
-    repository, tag = name.split(":")
-    base = f"http://{REGISTRY}/v2/{repository.lstrip('/') if '/' in repository else 'library/' + repository}"
-
-    blobs = {}
+    blobs = []
 
     def blob(kind, content):
-        blobs[_digest(content)] = content
+        blobs.append(content)
         return {"mediaType": f"{OCI}.{kind}", "digest": _digest(content), "size": len(content)}
 
     layers = [layer(part) for part in (_busybox(), files) if part]
@@ -93,16 +90,23 @@ def push(name, files=None, **config):
         "config": blob("config.v1+json", json.dumps(description).encode()),
         "layers": [blob("layer.v1.tar+gzip", gzip.compress(part, 1, mtime=0)) for part in layers],
     }
-    body, kind = json.dumps(manifest).encode(), manifest["mediaType"]
+    return upload(name, json.dumps(manifest).encode(), blobs)
+
+
+def upload(name: str, body: bytes, blobs: list[bytes]) -> str:
+    """Pushes the image with the manifest `body`."""
+    repository, tag = name.split(":")
+    base = f"http://{REGISTRY}/v2/{repository.lstrip('/') if '/' in repository else 'library/' + repository}"
+    kind = f"{OCI}.manifest.v1+json"
     # The registry rewrites its files in place, so a second push of an image can fail a pull of it.
     with open(__file__) as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         with contextlib.suppress(requests.HTTPError):
             if _call("GET", f"{base}/manifests/{tag}", headers={"Accept": kind}).content == body:
                 return name
-        for digest, content in blobs.items():
+        for content in blobs:
             location = _call("POST", f"{base}/blobs/uploads/").headers["Location"]
-            _call("PUT", location, params={"digest": digest}, data=content)
+            _call("PUT", location, params={"digest": _digest(content)}, data=content)
         _call("PUT", f"{base}/manifests/{tag}", data=body, headers={"Content-Type": kind})
     return name
 
@@ -128,15 +132,19 @@ def load(agent, name, files=None, **settings):
         lab.run("ctr", "-a", agent / "containerd/c.sock", "-n", "k8s.io", "images", "import", file.name)
 
 
+def use_registry(agent: Path) -> None:
+    """Points the agent with this directory at the registry, once that answers."""
+    url = f"http://{REGISTRY}"
+    eventually(lambda: _call("GET", f"{url}/v2/"))
+    for directory in (agent / "certs.d/docker.io", agent / "certs.d" / REGISTRY):
+        directory.mkdir(parents=True, exist_ok=True)
+        (directory / "hosts.toml").write_text(f'server = "{url}"\n[host."{url}"]\n')
+
+
 def _prepare():
     """Points the nodes at the registry and pushes the images that all tests may use."""
     for machine in lab.ADDRESSES:
-        for host in ("docker.io", REGISTRY):
-            directory = lab.data(machine) / "agent/certs.d" / host
-            directory.mkdir(parents=True, exist_ok=True)
-            url = f"http://{REGISTRY}"
-            (directory / "hosts.toml").write_text(f'server = "{url}"\n[host."{url}"]\n')
-    eventually(lambda: _call("GET", f"http://{REGISTRY}/v2/"))
+        use_registry(lab.data(machine) / "agent")
     for version in "12":
         push(f"busybox:{version}", Labels={"version": version})
         push(f"web:{version}", {"tmp": 0o1777, "tmp/version": version.encode()}, Cmd=["sh", "-c", SERVE])

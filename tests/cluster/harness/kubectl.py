@@ -32,3 +32,9 @@ class Kubectl:
         done = self.run(arguments, input)
         assert done.returncode == 0, f"kubectl {arguments}: {done.stdout}{done.stderr}"
         return done.stdout
+
+    def fails(self, arguments: str, input: str = "") -> str:
+        """Runs a command that must fail and returns all that it said."""
+        done = self.run(arguments, input)
+        assert done.returncode != 0, f"kubectl {arguments}: {done.stdout}"
+        return done.stdout + done.stderr

@@ -1,10 +1,12 @@
 """The machines of the lab that the tests run in, and private clusters beside it."""
 
 import contextlib
+import ctypes
 import os
 import signal
 import subprocess
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
 from .api import Api
@@ -68,15 +70,40 @@ def enter(machine):
     return ["nsenter", f"--net=/run/netns/{os.environ['KIJABI_LAB']}-{machine}"]
 
 
+def enter_network(namespace):
+    """Moves the calling thread into the network namespace of an open file."""
+    assert ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0
+
+
+@contextlib.contextmanager
+def network_of(path: str) -> Iterator[None]:
+    """The same for a while. Threads and sockets that are made meanwhile stay there."""
+    with open("/proc/thread-self/ns/net") as home, open(path) as namespace:
+        enter_network(namespace)
+        try:
+            yield
+        finally:
+            enter_network(home)
+
+
+def move_to(machine):
+    """Moves the calling thread into a machine's network. Halting that machine would kill the test."""
+    with open(f"/run/netns/{os.environ['KIJABI_LAB']}-{machine}") as namespace:
+        enter_network(namespace)
+
+
 def on(machine, script):
     """Runs a shell script in a machine's network namespace; "lan" is a host outside the cluster."""
     return run(*enter(machine), "sh", "-c", script)
 
 
 @contextlib.contextmanager
-def hollow_cluster(nodes, *flags, environment=None):
+def hollow_cluster(nodes, *flags, environment=None, directory=None):
     """Runs `kijabi up` with simulated nodes and yields its administrator's client."""
-    with tempfile.TemporaryDirectory(prefix="kj-") as directory:
+    with tempfile.TemporaryDirectory(prefix="kj-") as temporary:
+        directory = directory or temporary
+        # That of an earlier run names another port.
+        Path(directory, "admin.conf").unlink(missing_ok=True)
         command = ["kijabi", "--log=warn", "up", f"--data-dir={directory}", f"--hollow={nodes}"]
         process = subprocess.Popen(
             [*command, "--secure-port=0", "--kubelet-port=0", *flags], env=os.environ | (environment or {})

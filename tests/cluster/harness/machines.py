@@ -19,9 +19,8 @@ import tempfile
 from pathlib import Path
 
 from . import images
-from .lab import run
+from .lab import enter_network, run
 from .pods import IMAGE
-from .private_node import enter_network
 from .wait import eventually
 
 SUBNET = "192.168.1"

@@ -1,9 +1,7 @@
 """Pods with network tools, Services in front of them, and probes."""
 
 import contextlib
-import ctypes
 import functools
-import os
 import socket
 from concurrent.futures import ThreadPoolExecutor
 
@@ -88,12 +86,7 @@ def udp_reply(api, client, target, options=""):
 @contextlib.contextmanager
 def namespace_thread(machine):
     """Yields a function that calls a function in a machine's network namespace."""
-
-    def enter():
-        with open(f"/run/netns/{os.environ['KIJABI_LAB']}-{machine}") as namespace:
-            assert ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0
-
-    with ThreadPoolExecutor(1, initializer=enter) as thread:
+    with ThreadPoolExecutor(1, initializer=lab.move_to, initargs=[machine]) as thread:
         yield lambda *call: thread.submit(*call).result()
 
 

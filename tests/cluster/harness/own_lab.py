@@ -1,22 +1,29 @@
-"""A lab that belongs to one test, whose machines are set up before Kijabi first runs on them."""
+"""Labs of a test's own: `private_lab` to stop, move and re-key machines, `own_lab` to set them up first."""
 
 import contextlib
 import os
 import subprocess
 import tempfile
+import threading
+import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import websocket
 import yaml
 
 from . import images, lab
 from .api import Api
 from .network import ROUTER, image
-from .private_node import enter_network
+from .pods import IMAGE
 from .servers import Servers
 from .wait import eventually
 
-W1 = lab.WORKERS[0]
+MASTERS = ["m-k8s", "m2-k8s", "m3-k8s"]
+FIRST = MASTERS[0]
+WORKER = W1 = lab.WORKERS[0]
+TOKEN, TRUSTING = "123456.1234567890123456", "--discovery-token-unsafe-skip-ca-verification"
 PRIVATE_REGISTRY = f"{ROUTER}:5443"
 LOGIN = {"username": "user", "password": "p:ss"}
 HTPASSWD = "user:$2y$04$0.fHnguc/PDC3gsO/qa5k.Ck4od9fpE28HWB.SBjC54/PEpzsr7iy\n"
@@ -56,10 +63,132 @@ def third_party(*path):
     return found
 
 
-def move_to(machine):
-    """Moves the calling thread into a machine's network. Halting that machine would kill the test."""
-    with open(f"/run/netns/{os.environ['KIJABI_LAB']}-{machine}") as namespace:
-        enter_network(namespace)
+class Lab:
+    """`check` is whether a command must succeed or fail; None takes either."""
+
+    def __init__(self, name):
+        self.name = name
+        self.folder = Path(os.environ["KIJABI_LAB_DATA"], name)
+
+    @contextlib.contextmanager
+    def running(self, machine: str, *arguments: str) -> Iterator["Lab"]:
+        """`arguments` are for `lab.sh up`. Meanwhile the calling thread is in the machine's network."""
+        try:
+            self.control("up", *arguments)
+            with lab.network_of(f"/run/netns/{self.name}-{machine}"):
+                yield self
+            for log in self.folder.glob("*/data/kijabi.log"):
+                assert "panicked at" not in log.read_text(), log
+        finally:
+            self.control("destroy")
+
+    def command(self, *arguments: str) -> list[str]:
+        return ["env", f"KIJABI_LAB={self.name}", f"{lab.ROOT}/scripts/lab.sh", *arguments]
+
+    def control(self, *arguments, check=True):
+        """Runs `scripts/lab.sh` and returns all that it prints."""
+        done = subprocess.run(
+            self.command(*arguments),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        )
+        assert check in (None, done.returncode == 0), f"{arguments}: {done.stdout}"
+        return done.stdout
+
+    def data(self, machine):
+        return self.folder / machine / "data"
+
+    def kijabi(self, machine, command, check=True):
+        words = [*command.split(), "--data-dir", self.data(machine)]
+        return self.control("exec", machine, "kijabi", *words, check=check)
+
+    def _within(self, machine):
+        return ["nsenter", f"--net=/run/netns/{self.name}-{machine}"]
+
+    def cut_off(self, machine, command, after):
+        """Runs a subcommand and kills it once it has printed a line with `after`."""
+        words = [self.folder / "bin/kijabi", *command.split(), "--data-dir", self.data(machine)]
+        with subprocess.Popen([*self._within(machine), *words], stdout=subprocess.PIPE, text=True) as process:
+            found = any(after in line for line in process.stdout)
+            process.kill()
+        assert found, f"{command} has not said {after!r}"
+
+    def on(self, machine, script):
+        done = subprocess.run([*self._within(machine), "sh", "-ec", script], capture_output=True, text=True)
+        assert done.returncode == 0, f"{script}: {done.stdout}{done.stderr}"
+        return done.stdout
+
+    def move(self, machine, address):
+        self.on(machine, f"ip address flush dev eth0; ip address add {address}/24 dev eth0")
+        self.on(machine, f"ip route replace default via {ROUTER}")
+
+    def address(self, machine: str) -> str:
+        """The one that it had first."""
+        return (self.folder / machine / "net").read_text().split()[0]
+
+    def pid(self, machine: str) -> int:
+        return int((self.data(machine) / "kijabi.pid").read_text())
+
+    def log(self, machine: str) -> str:
+        return (self.data(machine) / "kijabi.log").read_text()
+
+    def leader(self) -> str | None:
+        """The master whose member says that it leads the store."""
+        ask = "curl -sm5 --noproxy '*' --unix-socket {}/store.sock store/metrics".format
+        return next(
+            (it for it in MASTERS if "server_is_leader 1" in subprocess.getoutput(ask(self.data(it)))), None
+        )
+
+    def admin(self, machine=FIRST):
+        """A client with a copy of a master's `admin.conf` as it is now."""
+        return Api(self.data(machine) / "admin.conf")
+
+    def healthy(self, machine):
+        return eventually(lambda: self.kijabi(machine, "status"))
+
+
+def mounted_ca(api, pod):
+    """The `ca.crt` that a pod sees; None while its agent restarts. The pod itself must not have."""
+    assert api.pods.get(pod)["status"]["containerStatuses"][0]["restartCount"] == 0
+    with contextlib.suppress(websocket.WebSocketException):
+        return api.exec(pod, "cat /var/run/secrets/kubernetes.io/serviceaccount/ca.crt")
+
+
+@contextlib.contextmanager
+def private_lab(suffix, masters, *flags, workers=1, families="4"):
+    """Runs masters and workers. Meanwhile this thread is a host on their LAN, as a laptop would be."""
+    shape = ["--masters", str(masters), "--workers", str(workers), "--families", families]
+    with Lab(os.environ["KIJABI_LAB"] + suffix).running("lan", *shape, "--", *flags) as own:
+        if workers:
+            images.load(own.data(WORKER) / "agent", f"docker.io/library/{IMAGE}")
+        yield own
+
+
+@contextlib.contextmanager
+def writing(api):
+    """Writes and reads Secrets meanwhile. Yields a list that gets (time, error or None) of each round."""
+    rounds, stop = [], threading.Event()
+    api.secrets.create({"metadata": {"name": "busy"}})
+
+    def work():
+        while not stop.wait(0.2):
+            try:
+                api.secrets.patch("busy", {"stringData": {"round": str(len(rounds))}})
+                api.secrets.list()
+                rounds.append((time.monotonic(), None))
+            except (AssertionError, OSError) as error:
+                rounds.append((time.monotonic(), error))
+
+    thread = threading.Thread(target=work)
+    thread.start()
+    try:
+        yield rounds
+    finally:
+        stop.set()
+        thread.join()
+    eventually(lambda: api.secrets.delete("busy"))
 
 
 def _registries(servers):
@@ -99,19 +228,14 @@ def own_lab(*arguments, workers=1, network="", system="", place="/var/tmp"):
         registries = _registries(servers)
         image.cache_clear()
         servers.callback(image.cache_clear)
-        try:
-            lab.run(lab.ROOT / "scripts/lab.sh", "up", "--workers", str(workers), *arguments, timeout=600)
-            with open("/proc/thread-self/ns/net") as before, Servers() as on_lan:
-                for config in registries:
-                    on_lan.spawn(*lab.enter("lan"), "docker-registry", "serve", config)
-                on_lan.callback(enter_network, before)
-                move_to(lab.MASTER)
-                eventually(lambda: images.push("busybox:1"))
-                api = Api(lab.data(lab.MASTER).parent / "admin.conf").new_namespace()
-                with _explained(api):
-                    yield api
-        finally:
-            lab.run(lab.ROOT / "scripts/lab.sh", "destroy", timeout=600)
+        own = Lab(os.environ["KIJABI_LAB"])
+        with own.running(FIRST, "--workers", str(workers), *arguments), Servers() as on_lan:
+            for config in registries:
+                on_lan.spawn(*lab.enter("lan"), "docker-registry", "serve", config)
+            eventually(lambda: images.push("busybox:1"))
+            api = Api(lab.data(FIRST).parent / "admin.conf").new_namespace()
+            with _explained(api):
+                yield api
 
 
 @contextlib.contextmanager

@@ -1,7 +1,6 @@
 """A one-node cluster with real containers, for tests that configure, restart or abuse their node."""
 
 import contextlib
-import ctypes
 import json
 import os
 import subprocess
@@ -10,6 +9,7 @@ from pathlib import Path
 
 from . import images
 from .api import Api
+from .lab import network_of
 from .pods import IMAGE
 from .wait import TIMEOUT, eventually
 
@@ -23,16 +23,16 @@ class PrivateNode:
         self.directory, self.agent = directory, directory / "data/agent"
         self.enter = ["nsenter", f"--mount={namespaces}/mnt"]
         self._kijabi = [*self.enter, "kijabi", "--log=warn"]
-        self._process = None
+        self.process = None
 
     def spawn(self, *arguments):
         """Replaces the running kijabi process. Containers keep running."""
-        if self._process:
-            self._process.terminate()
-            self._process.wait()
+        if self.process:
+            self.process.terminate()
+            self.process.wait()
         bus = {"DBUS_SYSTEM_BUS_ADDRESS": f"unix:path={self.directory}/bus"}
-        self._process = subprocess.Popen([*self._kijabi, *arguments], env=os.environ | bus)
-        return self._process
+        self.process = subprocess.Popen([*self._kijabi, *arguments], env=os.environ | bus)
+        return self.process
 
     def restart(self, text=None, **settings):
         """Starts the cluster anew with these KubeletConfiguration fields, or a file of these bytes."""
@@ -47,11 +47,6 @@ class PrivateNode:
         images.load(self.agent, name)
 
 
-def enter_network(namespace):
-    """Moves the calling thread into the network namespace of an open file."""
-    assert ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0
-
-
 @contextlib.contextmanager
 def empty_machine():
     """A node that is not started, in new network and mount namespaces. The calling thread joins that network."""
@@ -63,8 +58,7 @@ def empty_machine():
         command += [directory / "kubelet", "/var/lib/kubelet"]
         holder = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
         assert holder.stdout.readline()
-        stack.callback(enter_network, stack.enter_context(open("/proc/thread-self/ns/net")))
-        enter_network(stack.enter_context(open(f"/proc/{holder.pid}/ns/net")))
+        stack.enter_context(network_of(f"/proc/{holder.pid}/ns/net"))
         node = PrivateNode(directory, f"/proc/{holder.pid}/ns")
         stack.callback(lambda: node.spawn("down", f"--data-dir={node.agent.parent}").wait())
         yield node

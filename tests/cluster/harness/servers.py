@@ -16,6 +16,9 @@ from .lab import run
 from .ports import free_port
 from .wait import eventually
 
+# For `Servers.store`.
+ETCD = ("etcd", "--logger=zap", "--unsafe-no-fsync")
+
 
 class Servers(contextlib.ExitStack):
     """A directory, a certificate authority and processes, all of which go when the context ends."""
@@ -70,13 +73,13 @@ class Servers(contextlib.ExitStack):
             processes[url] = self.spawn(*program, *shared, *flags)
         return processes
 
-    def apiserver(self, *flags, store=None):
+    def apiserver(self, *flags, store=None, program="kijabi"):
         """Starts an API server without controllers. Its administrator's client has a `process`."""
         port = free_port()
         kubeconfig = self.directory / f"admin-{port}.conf"
         own = [f"--cert-dir={self.directory}/pki", f"--admin-kubeconfig={kubeconfig}"]
         return self._ready(
-            ["kijabi", "--log=warn,kijabi_apiserver::endpoints::health=error", "apiserver", *own, *flags],
+            [program, "--log=warn,kijabi_apiserver::endpoints::health=error", "apiserver", *own, *flags],
             port,
             store,
             kubeconfig,
@@ -112,23 +115,30 @@ class Servers(contextlib.ExitStack):
             if process.poll() is not None:
                 raise RuntimeError(f"{command} ended with {process.returncode}")
             api = Api(kubeconfig)
+            if "--bind-address=127.0.0.1" in flags:
+                api.server = f"https://127.0.0.1:{port}"
             return api.request("GET", "/readyz") and api
 
         api = eventually(ready)
         api.process = process
         return api
 
-    def https(self, answer, address="127.0.0.1", name="server", pair=None):
-        """Serves `answer(request, JSON body)`, which returns bytes or JSON, and returns the port."""
+    def https(self, answer, address="127.0.0.1", name="server", pair=None, client_ca=None):
+        """Serves `answer(request, JSON body)`, which returns bytes or JSON, and returns the port.
+
+        For another status than 200, `answer` returns the code, a dictionary of headers, and that body.
+        """
 
         class Handler(http.server.BaseHTTPRequestHandler):
             def do_POST(self):
                 body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
                 reply = answer(self, json.loads(body or "null"))
+                code, headers, reply = reply if isinstance(reply, tuple) else (200, {}, reply)
                 reply = reply if isinstance(reply, bytes) else json.dumps(reply).encode()
                 with contextlib.suppress(OSError):
-                    self.send_response(200)
-                    self.send_header("Content-Type", "application/json")
+                    self.send_response(code)
+                    for header in ({"Content-Type": "application/json"} | headers).items():
+                        self.send_header(*header)
                     self.send_header("Content-Length", str(len(reply)))
                     self.end_headers()
                     self.wfile.write(reply)
@@ -138,7 +148,7 @@ class Servers(contextlib.ExitStack):
             def log_message(self, *_):
                 pass
 
-        context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=self.ca)
+        context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=client_ca or self.ca)
         context.load_cert_chain(*(pair or self.certificate(name)))
         context.verify_mode = ssl.CERT_OPTIONAL
         server = self.enter_context(http.server.ThreadingHTTPServer((address, 0), Handler))

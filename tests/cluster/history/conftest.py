@@ -8,7 +8,6 @@ import pytest
 from harness import Api
 from harness.commands import Shell
 from harness.lab import hollow_cluster
-from harness.servers import Servers
 
 
 @pytest.fixture(scope="module")
@@ -30,9 +29,3 @@ def sh(request: pytest.FixtureRequest, tmp_path: Path) -> Shell:
     """A shell in the namespace of `hollow` if the test uses that, and otherwise of `api`."""
     api = request.getfixturevalue("hollow" if "hollow" in request.fixturenames else "api")
     return Shell(api.kubeconfig, tmp_path, api.namespace)
-
-
-@pytest.fixture
-def servers() -> Iterator[Servers]:
-    with Servers() as servers:
-        yield servers

@@ -35,7 +35,9 @@ def dead_api(s):
         "service": {"namespace": s.api.namespace, "name": "web", "port": 80},
         "insecureSkipTLSVerify": True,
     }
-    return s.make("apiservices", "v1.dead.example.com", spec=spec)
+    s.make("apiservices", "v1.dead.example.com", spec=spec)
+    eventually(lambda: "dead.example.com" in s.api.request("GET", "/apis").text)
+    return s
 
 
 def doomed(s):

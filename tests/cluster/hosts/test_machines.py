@@ -6,8 +6,9 @@ import tempfile
 import pytest
 
 from harness import eventually, lab, pod
+from harness.lab import move_to
 from harness.network import ROUTER
-from harness.own_lab import W1, move_to, own_lab, third_party
+from harness.own_lab import W1, own_lab, third_party
 from harness.pod_network import start_pair
 from harness.pods import container_status
 from harness.private_node import init_refusal

@@ -23,9 +23,7 @@ dpkg-deb -Znone -b package kijabi_newer.deb
 
 
 def ready_nodes(machine):
-    return re.findall(
-        r"^(\S+) +Ready ", machine.paste(example(PAGE, "sh", EXPORT + "kubectl get nodes\n")), re.M
-    )
+    return re.findall(r"^(\S+) +Ready ", machine.paste(EXPORT + "kubectl get nodes"), re.M)
 
 
 def service_pid(machine):

@@ -84,7 +84,7 @@ def test_dns(cluster, master):
 
 def test_each_flag_has_its_key(cluster):
     rows = [it.split("`") for it in (GUIDES / PAGE).read_text().splitlines() if it.startswith("| `--")]
-    master = cluster.found(*(it[1] for it in rows))
+    master = cluster.found(*{it[3]: it[1] for it in reversed(rows)}.values())
     cluster.load.stop()
     settings = yaml.safe_load(master.file("machine.yaml").read_text())
     assert set(settings["network"]) == {it[3] for it in rows}

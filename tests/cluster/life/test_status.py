@@ -74,7 +74,10 @@ def test_each_closed_port_is_named_with_what_it_means_for_redundancy(cluster):
         assert reason == f"without {first}, {one} would reach no API server"
 
     other.power_off()
-    assert finds(cluster, first, ("node", other, "error"))["redundancy"]["survivesLossOfAnyMaster"]
+    # It is unknown while the Node is still Ready.
+    eventually(
+        lambda: finds(cluster, first, ("node", other, "error"))["redundancy"]["survivesLossOfAnyMaster"]
+    )
     troubles.configure(third, "cert-extra-sans", ["api.example"])
     status = finds(cluster, first, ("node", other, "error"), ("settings", third, "warning"))
     assert status["redundancy"]["survivesLossOfAnyMaster"] is False

@@ -83,6 +83,8 @@ def test_defaults_apply_on_write_and_on_read(api):
 def convert(request):
     """v1 has `berth: pier/slot`, v2 has the two parts."""
     for item in request["objects"]:
+        if item["metadata"]["name"] == "bad":
+            return {"result": {"status": "Failure", "message": "no way"}}
         assert item["apiVersion"] != request["desiredAPIVersion"]
         item["apiVersion"] = request["desiredAPIVersion"]
         if "berth" in item:
@@ -116,6 +118,32 @@ def test_conversion(versions):
     v1.create(named("b", berth="south/2"))
     assert [boat["pier"] for boat in v2.list()] == ["north", "south"]
     assert [boat["berth"] for boat in v1.list()] == ["north/1", "south/2"]
+    watch = v1.watch()
+    assert [next(watch)[1]["berth"] for _ in "ab"] == ["north/1", "south/2"]
+    assert v1.api.customresourcedefinitions.get(crds.name_of(v1))["status"]["storedVersions"] == ["v1", "v2"]
+
+
+def test_updates_and_their_events_are_converted(versions):
+    v1, v2 = versions
+    v1.create(named("a", berth="south/1"))
+    assert v2.update("a", lambda it: it.update(slot="9"))["metadata"]["generation"] == 2
+    assert (before := v1.get("a"))["berth"] == "south/9"
+    for berth in ("north/2", "north/3", "south/4"):
+        v1.patch("a", {"berth": berth})
+    watch = v2.watch(fieldSelector="pier=north", resourceVersion=before["metadata"]["resourceVersion"])
+    for expected, (type, boat) in zip([("ADDED", "2"), ("MODIFIED", "3"), ("DELETED", "3")], watch):
+        assert (type, boat["slot"]) == expected
+
+
+def test_a_failed_conversion_affects_only_other_versions(versions):
+    v1, v2 = versions
+    v1.create(named("bad", berth="north/1"))
+    for name in ("bad", ""):
+        with rejected(500, f"conversion webhook for {v1.api_version}, Kind=Boat failed: no way"):
+            v2.get(name)
+    with rejected(500, f"conversion webhook for {v2.api_version}, Kind=Boat failed: no way"):
+        v2.create(named("bad", pier="north", slot="1"))
+    assert v1.list()[0]["berth"] == "north/1"
 
 
 @conformance("MUST list and watch custom resources matching the field selector")

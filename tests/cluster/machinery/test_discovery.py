@@ -84,7 +84,7 @@ def test_version(admin):
 def test_reviews_have_no_table(admin):
     review = {"spec": {"nonResourceAttributes": {"path": "/", "verb": "get"}}}
     table = {"Accept": "application/json;as=Table;v=v1;g=meta.k8s.io"}
-    with rejected(406):
+    with rejected(406, "only the following media types are accepted: application/json, "):
         admin.request("POST", admin.selfsubjectaccessreviews.path(), json=review, headers=table)
 
 

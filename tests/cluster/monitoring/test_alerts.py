@@ -4,7 +4,7 @@ import re
 
 from harness import eventually, lab
 from harness.monitoring import EXAMPLES, Prometheus, dashboard_queries, example, scraper_token
-from harness.private_lab import MASTERS, private_lab
+from harness.own_lab import MASTERS, private_lab
 from harness.servers import Servers
 
 (GROUP,) = example("rules.yaml")["groups"]

@@ -161,3 +161,6 @@ def test_proxy_ports_schemes_and_links(module_api, proxied):
         base = f"{proxied}/{target}/proxy"
         response = eventually(lambda: module_api.request("GET", f"{base}/"))
         assert response.text == f'{port} GET / <a href="{base}/link">x</a>'
+    refusal = module_api.request("GET", f"{proxied}/services/named:1/proxy/", check=False).json()
+    assert 'no service port 1 found for service "named"' in refusal["message"]
+    assert module_api.nodes.get(f"{lab.MASTER}/proxy/pods")["kind"] == "PodList"

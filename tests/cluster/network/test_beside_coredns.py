@@ -15,10 +15,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from harness import eventually, lab, pod
+from harness.lab import enter_network
 from harness.objects import named
 from harness.own_lab import third_party
 from harness.ports import free_port
-from harness.private_node import NAME, empty_machine, enter_network
+from harness.private_node import NAME, empty_machine
 from harness.servers import Servers
 
 pytestmark = pytest.mark.third_party

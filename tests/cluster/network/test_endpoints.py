@@ -2,6 +2,7 @@
 
 from harness import conformance, eventually, lab, pod
 from harness.network import HTTP, expect, expose, server, slices, start
+from harness.storage import mounting
 from harness.workloads import label_node
 
 
@@ -167,3 +168,30 @@ def test_a_pod_in_the_host_network_finds_a_service_if_its_dns_policy_asks(api):
     expose(api, "web")
     expect(api, "cluster", "web", "a")
     assert "svc.cluster.local" not in api.exec("host", "cat /etc/resolv.conf")
+
+
+def test_conditions_follow_a_mounted_config_map_and_a_terminating_pod(api):
+    def wait(ready, terminating=False):
+        wanted = {"ready": ready, "serving": ready, "terminating": terminating}
+        # Less than the minute after which volumes are refreshed anyway.
+        eventually(
+            lambda: [it["conditions"] for it in slices(api, "web")[0]["endpoints"] or []] == [wanted],
+            timeout=50,
+        )
+
+    api.configmaps.create({"metadata": {"name": "conf"}, "data": {"ready": "True"}})
+    web = mounting("web", {"conf": {"configMap": {"name": "conf"}}}, metadata={"labels": {"app": "web"}})
+    probe = {"exec": {"command": ["sh", "-c", "grep True /conf/ready && ! [ -e /asked ]"]}}
+    web["spec"]["containers"][0] |= {
+        "readinessProbe": probe | {"periodSeconds": 1, "failureThreshold": 1, "timeoutSeconds": 10},
+        "lifecycle": {"preStop": {"exec": {"command": ["sh", "-c", "touch /asked; sleep 600"]}}},
+    }
+    api.start(web)
+    expose(api, "web")
+    for ready in (True, False, True):
+        api.configmaps.patch("conf", {"data": {"ready": str(ready)}})
+        wait(ready)
+    api.pods.delete("web", gracePeriodSeconds=600)
+    wait(False, terminating=True)
+    api.pods.delete("web", gracePeriodSeconds=1)
+    api.pods.wait_gone("web")

@@ -10,8 +10,7 @@ import yaml
 from harness import IMAGE, Kubectl, eventually, images, lab, serial
 from harness.families import at, check_every_way, check_isolation, reaches, resolve, server, start, versions
 from harness.network import HTTP, expose, namespace_thread
-from harness.own_lab import W1, own_lab
-from harness.private_lab import FIRST, MASTERS, WORKER, private_lab
+from harness.own_lab import FIRST, MASTERS, W1, WORKER, own_lab, private_lab
 
 FLOATING = "fd00:1::50"
 

@@ -13,7 +13,6 @@ from harness import eventually, grpc_echo, lab
 from harness.commands import Shell, says
 from harness.network import endpoint_slice, expose
 from harness.private_node import empty_machine
-from harness.servers import Servers
 
 NGINX = "nginx.ingress.kubernetes.io/"
 # Endpoints may not be at loopback addresses. Nothing answers at the second.
@@ -30,12 +29,6 @@ def cluster():
         with lab.hollow_cluster(1) as api:
             api.ingressclasses.wait("kijabi")
             yield api
-
-
-@pytest.fixture
-def servers():
-    with Servers() as servers:
-        yield servers
 
 
 def route(api, name, port, annotations, address=BACKEND, **spec):

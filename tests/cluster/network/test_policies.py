@@ -101,3 +101,17 @@ def test_link_local_ipv6_is_no_way_around_a_policy(api, world):
     api.exec("web", "httpd -p [::]:8086 -h /tmp")
     expect(api, "web", f"[{address}%eth0]:8086", "web")
     assert replies(api, "near", f"[{address}%eth0]:8086") == {"failed"}
+
+
+def test_a_pod_selector_admits_the_pods_of_another_node_but_not_that_node(api, world):
+    target = f"{world[1]['web']}:{HTTP}"
+    start(api, server("remote", W2, "remote"))
+    restrict(api, "web", ingress=[])
+    expect(api, "remote", target, "failed")
+    restrict(api, "web", ingress=[{"from": [{"podSelector": {}}], "ports": [{"port": HTTP}]}])
+    expect(api, "remote", target, "web")
+    assert "timed out" in lab.on(W2, f"curl -sSm1 {target} 2>&1 || true")
+    restrict(api, "client", egress=[])
+    expect(api, "near", target, "failed")
+    api.networkpolicies.delete_collection()
+    expect(api, "near", target, "web")

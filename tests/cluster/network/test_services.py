@@ -1,6 +1,8 @@
 """Traffic between pods and through Services."""
 
+import itertools
 import json
+import re
 import socket
 import struct
 
@@ -74,8 +76,37 @@ def test_pods_are_reachable_on_every_node(api, ips, client):
 
 @conformance("should be able to create a functioning NodePort service")
 def test_node_port(api):
-    for target in routes("node-port", expose(api, "node-port", type="NodePort")):
+    spec = expose(api, "node-port", type="NodePort")
+    targets, port = routes("node-port", spec), spec["ports"][0]["nodePort"]
+    for target in targets:
         expect(api, "client", target, *BACKENDS, count=15)
+    for node, target in itertools.product([lab.MASTER, W1], [*targets[1:], f"127.0.0.1:{port}"]):
+        eventually(
+            lambda: set(lab.on(node, f"curl -sSm3 --fail-early '{target}/?[1-15]'").split()) == set(BACKENDS)
+        )
+
+    def rules(node):
+        return set(re.findall(rf"{api.namespace}/node-port|\b{port}\b", lab.on(node, "nft list ruleset")))
+
+    assert len(rules(W1)) == 2
+    api.services.delete("node-port")
+    eventually(lambda: not any(map(rules, lab.ADDRESSES)), pause=1)
+
+
+def test_a_service_refuses_connections_until_it_has_an_endpoint(api, ips):
+    address = expose(api, "by-hand", selector=None)["clusterIP"]
+    for client in ("client", "host"):
+        eventually(lambda: "refused" in api.exec(client, f"timeout 3 wget -qO- {address} 2>&1", check=False))
+    subsets = [{"addresses": [{"ip": ips["b"]}], "ports": [{"name": "http", "port": HTTP}]}]
+    api.endpoints.create({"metadata": {"name": "by-hand"}, "subsets": subsets})
+    expect(api, "client", "by-hand", "b")
+
+
+def test_a_local_node_port_treats_other_nodes_as_outside_clients(api):
+    spec = expose(api, "kept", type="NodePort", externalTrafficPolicy="Local", selector={"name": "a"})
+    for node, reply in [(W1, f"{lab.ADDRESSES[lab.MASTER]}\n"), (W2, "timed out")]:
+        url = f"{lab.ADDRESSES[node]}:{spec['ports'][0]['nodePort']}/cgi-bin/client"
+        eventually(lambda: reply in lab.on(lab.MASTER, f"curl -sSm2 {url} 2>&1 || true"))
 
 
 @conformance(

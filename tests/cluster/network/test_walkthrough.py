@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from harness import Kubectl, container, eventually, lab, pod
+from harness import Kubectl, container, eventually, lab, pod, serial
 from harness.pods import container_status
 
 
@@ -38,6 +38,7 @@ def test_a_node_port_follows_rollout_rollback_and_replacement(kubectl):
         eventually(lambda: {outside(f"{ip}:{port}/version") for ip in lab.ADDRESSES.values()} == {version})
 
 
+@serial
 def test_load_balancer(kubectl, module_api):
     pools = lab.ROOT / "examples/load-balancer.yaml"
     try:
@@ -48,6 +49,15 @@ def test_load_balancer(kubectl, module_api):
         query = "get service public -o jsonpath={.status.loadBalancer.ingress[*].ip}"
         address = eventually(lambda: re.fullmatch(r"192\.168\.1\.24\d", kubectl(query)))[0]
         eventually(lambda: outside(f"{address}/version") == "2")
+        announcer = "get service public -o jsonpath={.metadata.annotations.kijabi/announced-by}"
+        node = eventually(lambda: kubectl(announcer))
+        label = "node.kubernetes.io/exclude-from-external-load-balancers"
+        kubectl(f"label node {node} {label}=")
+        try:
+            eventually(lambda: kubectl(announcer) not in (node, ""))
+            eventually(lambda: outside(f"{address}/version") == "2")
+        finally:
+            kubectl(f"label node {node} {label}-")
         for sources, reply in [("192.0.2.0/24", ""), ("192.168.1.1/32", "2")]:
             module_api.services.patch("public", {"spec": {"loadBalancerSourceRanges": [sources]}})
             eventually(lambda: outside(f"{address}/version || true") == reply)
@@ -68,6 +78,9 @@ def test_ingress_by_host_and_path_with_tls(kubectl, module_api, tmp_path):
     eventually(lambda: outside(f"{options} https://{host}/").startswith("v1-"))
     eventually(lambda: outside(f"{options} https://{host}/version") == "2")
     assert eventually(lambda: outside(f"{options} http://b.{host}/")).startswith("v2-")
+    assert eventually(lambda: outside(f"{options} --insecure https://b.{host}/")).startswith("v2-")
+    expected = [{"ip": lab.ADDRESSES[lab.MASTER]}]
+    module_api.ingresses.wait("site", lambda it: it["status"]["loadBalancer"]["ingress"] == expected)
     assert " 404 " in eventually(lambda: outside(f"{options} -I http://c.{host}/"))
 
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from harness import container, eventually, lab, pod
+from harness.own_lab import FIRST, ROUTER, WORKER, private_lab
 from harness.pods import IDLE, container_status
-from harness.private_lab import FIRST, ROUTER, WORKER, private_lab
 from harness.private_node import NAME, private_node
 from harness.workloads import wait_event
 

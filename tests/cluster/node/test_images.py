@@ -20,3 +20,14 @@ def test_layer_of_another_size_is_not_pulled(api, size, error):
     wait_event(api, error)
     honest = container("wc -c </unique", image=f"{api.namespace}:true")
     assert int(api.run(pod("honest", honest, nodeName=lab.WORKERS[0]))) == len(api.namespace) * 10_000
+
+
+def test_a_pull_is_reported_with_its_digest_or_its_error(api):
+    images.push("pulled:1", Labels={"name": "pulled"})
+    api.pods.create(pod("missing", container(image="pulled:none")))
+    for name, image in [("short", "pulled:1"), ("direct", f"{images.REGISTRY}/library/pulled:1")]:
+        started = api.start(pod(name, container(image=image, imagePullPolicy="Always")))
+        assert "library/pulled@sha256:" in container_status(started)["imageID"]
+        wait_event(api, f'Successfully pulled image "{image}" in ')
+    wait_event(api, 'Failed to pull image "pulled:none": rpc error: code = NotFound')
+    wait_event(api, 'Back-off pulling image "pulled:none"')

@@ -1,16 +1,18 @@
-"""`kubectl attach`, and terminals that change their size, over SPDY and WebSocket."""
+"""kubectl's exec, attach, cp, port-forward and debug, over SPDY and WebSocket."""
 
 import contextlib
 import os
 import re
 import select
+import shlex
 import signal
 import subprocess
 import termios
 
 import pytest
 
-from harness import Kubectl, container, eventually, pod
+from harness import Kubectl, container, eventually, lab, pod
+from harness.kubectl import VERSIONS
 from harness.version import KUBERNETES
 
 # kubectl's version, and the method of its request: only WebSocket begins with GET.
@@ -77,3 +79,45 @@ def test_terminal_follows_the_size_of_the_window(api, version):
             eventually(lambda: shows(30, 100))
             termios.tcsetwinsize(window, (45, 132))
             eventually(lambda: shows(45, 132))
+
+
+@pytest.fixture(scope="module")
+def web(module_api):
+    module_api.start(pod("web", {"name": "main", "image": "web:1"}))
+    eventually(lambda: module_api.request("GET", module_api.pods.path("web/proxy/")))
+    return module_api
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_exec_and_port_forward(web, version):
+    kubectl = Kubectl(web, version)
+    done = kubectl.run("exec web -- sh -c 'echo out; echo err >&2; exit 3'")
+    assert (done.returncode, done.stdout) == (3, "out\n")
+    assert "err\n" in done.stderr and "terminated with exit code 3" in done.stderr
+    assert "/none" in kubectl.fails("exec web -- /none")
+    assert "container x is not valid for pod web" in kubectl.fails("exec web -c x -- ls")
+    with session(web, version, "port-forward", "web", ":80", stdout=subprocess.PIPE, text=True) as forward:
+        address = forward.stdout.readline().split()[2]
+        assert lab.run("curl", "-sS", "--noproxy", "*", *[address] * 3) == "web\n" * 3
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_copy_of_a_large_file(web, tmp_path, version):
+    """KIJABI_COPY_MIB sets the size. The default is more than all buffers on the way hold."""
+    kubectl = shlex.join(Kubectl(web, version).command)
+    # containerd ends the input when an output ends, so the pod's shell has to keep its own.
+    script = f"""cd {tmp_path}; trap 'rm -f sent copy' EXIT
+        head -c {os.environ.get("KIJABI_COPY_MIB", 64)}M /dev/urandom >sent
+        {kubectl} exec -i web -- sh -c 'cat >/tmp/x; true' <sent
+        {kubectl} cp web:/tmp/x copy
+        {kubectl} cp copy web:/tmp/y
+        {kubectl} exec web -- sh -c 'cat /tmp/y; rm /tmp/x /tmp/y' | cmp sent"""
+    lab.run("bash", "-eo", "pipefail", "-c", script, timeout=None)
+
+
+def test_debug_sees_the_processes_of_its_target_or_makes_a_copy(web):
+    kubectl = Kubectl(web)
+    for how in ("--target=main", "--copy-to=copy"):
+        kubectl(f"debug web --image=busybox:1 -c look {how} -- sleep 1000")
+    eventually(lambda: "httpd -f" in web.exec("web", "ps", container="look"))
+    web.pods.wait_condition("copy", "Ready")

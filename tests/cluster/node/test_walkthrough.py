@@ -7,7 +7,7 @@ import subprocess
 import pytest
 import requests
 
-from harness import IMAGE, Kubectl, container, eventually, lab, pod, serial
+from harness import IMAGE, Kubectl, eventually, lab, pod, serial
 from harness.kubectl import VERSIONS
 from harness.pods import container_status
 from harness.version import KUBERNETES
@@ -109,16 +109,3 @@ def test_debug_node(api, kubectl):
     [name] = api.pods.names()
     eventually(lambda: lab.ADDRESSES[node] in api.logs(name))
     assert "machine.yaml" in api.logs(name)
-
-
-def test_copy_of_a_large_file(api, kubectl, tmp_path):
-    """KIJABI_COPY_MIB sets the size."""
-    api.start(pod("p", container()))
-    with open(tmp_path / "sent", "wb") as file:
-        for _ in range(int(os.environ.get("KIJABI_COPY_MIB", 32))):
-            file.write(os.urandom(1 << 20))
-    kubectl(f"cp {tmp_path}/sent p:/tmp/file")
-    kubectl(f"cp p:/tmp/file {tmp_path}/received")
-    lab.run("cmp", tmp_path / "sent", tmp_path / "received")
-    for file in tmp_path.iterdir():
-        file.unlink()

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from harness import container, eventually, images, pod
+from harness.own_lab import FIRST, MASTERS, WORKER, private_lab
 from harness.pods import IMAGE
-from harness.private_lab import FIRST, MASTERS, WORKER, private_lab
 from harness.private_node import init_refusal
 
 PROFILES = """apiVersion: kubescheduler.config.k8s.io/v1

@@ -10,7 +10,7 @@ import pytest
 from harness import ApiError, eventually, pod
 from harness.api import Api
 from harness.machines import shifted
-from harness.private_lab import FIRST, MASTERS, WORKER, private_lab
+from harness.own_lab import FIRST, MASTERS, WORKER, private_lab
 
 pytestmark = [pytest.mark.long("KIJABI_OPERATIONS"), pytest.mark.timeout(900)]
 

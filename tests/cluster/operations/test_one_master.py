@@ -7,7 +7,7 @@ import pytest
 import yaml
 
 from harness import ApiError, eventually, pod
-from harness.private_lab import FIRST, ROUTER, WORKER, mounted_ca, private_lab, writing
+from harness.own_lab import FIRST, ROUTER, WORKER, mounted_ca, private_lab, writing
 
 
 @pytest.fixture(scope="module")

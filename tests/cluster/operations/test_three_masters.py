@@ -8,7 +8,7 @@ import pytest
 import requests
 
 from harness import ApiError, eventually, pod
-from harness.private_lab import FIRST, MASTERS, WORKER, mounted_ca, private_lab, writing
+from harness.own_lab import FIRST, MASTERS, WORKER, mounted_ca, private_lab, writing
 
 pytestmark = pytest.mark.long("KIJABI_OPERATIONS")
 

@@ -194,15 +194,15 @@ def test_a_volume_leaves_a_node_that_is_out_of_service(api, driver, kubectl):
 
 
 @serial
-@pytest.mark.long
-def test_a_restarted_agent_leaves_modes_alone(api, driver):
+def test_a_restarted_agent_leaves_modes_alone_and_unmounts_its_predecessors_volumes(api, driver):
     provision(api)
-    user = mounting("p", {"data": "data"}, nodeName=W1, securityContext={"fsGroup": 2000})
+    volumes = {"data": "data", "inline": {"csi": {"driver": driver.name}}}
+    user = mounting("p", volumes, nodeName=W1, securityContext={"fsGroup": 2000})
     # Volumes are set up in order, so this one shows when the claim's turn is over.
     labels = {"items": [{"path": "labels", "fieldRef": {"fieldPath": "metadata.labels"}}]}
     user["spec"]["volumes"].append({"name": "own", "downwardAPI": labels})
     user["spec"]["containers"][0]["volumeMounts"].append({"name": "own", "mountPath": "/own"})
-    api.start(user)
+    uid = api.start(user)["metadata"]["uid"]
     api.exec("p", "touch data/key; chmod 600 data/key")
     calls = driver.nodes[W1].calls
     with lab.agent_down(W1, signal.SIGTERM):
@@ -211,3 +211,9 @@ def test_a_restarted_agent_leaves_modes_alone(api, driver):
     api.pods.patch("p", {"metadata": {"labels": {"agent": "back"}}})
     eventually(lambda: api.exec("p", "grep back /own/labels"))
     assert api.exec("p", "stat -c %g:%a data/key") == "2000:600\n"
+    kubelet = lab.kubelet_directory(W1)
+    [staged] = kubelet.glob(f"plugins/kubernetes.io/csi/{driver.name}/*")
+    api.pods.delete("p")
+    eventually(lambda: not staged.exists() and not (kubelet / "pods" / uid).exists())
+    assert api.run(mounting("next", {"data": "data"}, "ls data", nodeName=W1)) == "key\n"
+    assert calls["NodePublishVolume"].map(8)["csi.storage.k8s.io/pod.name"] == "next"

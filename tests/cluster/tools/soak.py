@@ -17,7 +17,7 @@ from harness import Api, container, crds, eventually, pod
 from harness.machines import Lan, Machine
 from harness.storage import claim, mounting
 from harness.workloads import job
-from life import failover, troubles
+from life import failover
 from life.cluster import Cluster
 
 ROUND_SECONDS = 30
@@ -37,13 +37,11 @@ Sample = dict[str, dict[str, int]]
 
 
 def prepare(cluster: Cluster) -> None:
-    first = cluster.found(*failover.FLAGS)
+    first = cluster.found(*failover.FLAGS, f"--apiserver-arg=history-retention={RETENTION}")
     cluster.load.stop()
     for _ in range(2):
         cluster.join(cluster.new_machine(), as_master=True)
-    for master in cluster.masters:
-        troubles.configure(master, "apiserver-args", [f"--history-retention={RETENTION}"])
-        eventually(lambda: first.run("kijabi status"))
+    eventually(lambda: first.run("kijabi status"))
     first.run(f"KUBECONFIG=$KIJABI_DATA/admin.conf kijabi trash --keep {RETENTION}")
 
 

@@ -90,14 +90,15 @@ def test_the_least_important_pod_is_preempted(api, widgets, critical):
     )
     api.start(pod("medium", widgets(4), priorityClassName=priority(api, 2)))
     scope = api.within("kube-system") if critical else api
-    scope.start(
+    high = scope.start(
         pod("high", widgets(4), priorityClassName="system-cluster-critical" if critical else priority(api, 3))
     )
     victim = api.pods.get("low")
     assert victim["metadata"]["deletionTimestamp"]
     assert condition(victim, "DisruptionTarget")["reason"] == "PreemptionByScheduler"
     assert is_ready(api.pods.get("medium"))
-    wait_event(api, "low", "Preempted")
+    message = wait_event(api, "low", "Preempted")["message"]
+    assert message == f"Preempted by pod {high['metadata']['uid']} on node hollow-0"
     api.pods.patch("low", {"metadata": {"finalizers": None}})
     api.pods.wait_gone("low")
 
@@ -123,6 +124,9 @@ def test_replacements_of_victims_do_not_take_the_room(api, widgets):
         "level-3",
         "top",
     ]
+    api.pods.delete("top")
+    for level in (1, 2):
+        wait_pods(api, f"level-{level}", 1)
 
 
 @conformance("PriorityClass endpoints can be operated with different HTTP methods")

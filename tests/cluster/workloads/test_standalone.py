@@ -5,14 +5,7 @@ import requests
 
 from harness import eventually
 from harness.ports import free_port
-from harness.servers import Servers
 from harness.workloads import owners
-
-
-@pytest.fixture
-def servers():
-    with Servers() as servers:
-        yield servers
 
 
 @pytest.fixture

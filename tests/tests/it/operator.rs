@@ -1,12 +1,13 @@
 //! An operator written with crate `kube`, over a custom resource with CEL rules.
 
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::ConfigMap;
-use kijabi_tests::cluster::{Cluster, Options};
-use kijabi_tests::kubectl::NEWEST;
+use kijabi_tests::poll;
+use kijabi_tests::process::{self, Program};
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::runtime::controller::{Action, Controller};
@@ -90,30 +91,47 @@ async fn operate(kubeconfig: Kubeconfig) {
 
 #[test]
 fn an_operator_reconciles_what_the_rules_admit() {
-    let cluster = Cluster::start(&Options { hollow_nodes: 1, ..Options::default() });
-    let kubectl = cluster.kubectl(NEWEST);
+    let (home, limit) = (tempfile::tempdir().unwrap(), Duration::from_secs(120));
+    let (home, kubeconfig) = (home.path(), home.path().join("config"));
+    let mut command = Command::new(process::kijabi());
+    let cluster =
+        Program::start(command.arg("test-cluster").env("TMPDIR", home), &home.join("log"));
+    let printed = poll::eventually("the kubeconfig", limit, || {
+        let output = cluster.output();
+        let line =
+            output.split_inclusive('\n').find(|it| it.starts_with('{') && it.ends_with('\n'));
+        line.map(str::to_owned).ok_or(output)
+    });
+    std::fs::write(&kubeconfig, printed).unwrap();
+    let kubectl_says = |arguments: &str, text: &str| {
+        let mut kubectl = Command::new("kubectl");
+        kubectl.args(arguments.split(' ')).current_dir(home);
+        poll::eventually(arguments, limit, || {
+            let output = process::run(kubectl.env("HOME", home).env("KUBECONFIG", &kubeconfig));
+            let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            if said.contains(text) { Ok(()) } else { Err(said) }
+        });
+    };
     for manifest in [DEFINITION, POOL] {
-        let file = cluster.scratch().join("manifest.yaml");
-        std::fs::write(&file, manifest).unwrap();
-        kubectl.until(60, &format!("apply -f {}", file.display()), |_| true);
+        std::fs::write(home.join("manifest.yaml"), manifest).unwrap();
+        kubectl_says("apply -f manifest.yaml", " created");
     }
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.spawn(operate(Kubeconfig::read_from(cluster.kubeconfig()).unwrap()));
-    let size = "get configmap p -o jsonpath={.data.size}";
-    kubectl.until(60, size, |out| out == "2");
-
-    let resize = |size: u32| {
-        let patch = json!({"spec": {"size": size}}).to_string();
-        kubectl.run_arguments(&["patch", "pool", "p", "--type=merge", "-p", &patch])
-    };
-    assert!(resize(6).err.contains("size is above the limit"));
-    assert!(resize(1).err.contains("a pool cannot shrink"));
-    assert!(resize(4).success);
-    kubectl.until(60, "get pool p -o jsonpath={.status.observedGeneration}", |out| out == "2");
-    kubectl.ok("delete configmap p");
-    kubectl.until(60, size, |out| out == "4");
-
-    assert_eq!(kubectl.ok("get pool p -o jsonpath={.metadata.finalizers[0]}"), "example.com/pool");
-    kubectl.ok("delete pool p --timeout=60s");
-    kubectl.until(60, "get configmap p --ignore-not-found", str::is_empty);
+    runtime.spawn(operate(Kubeconfig::read_from(&kubeconfig).unwrap()));
+    kubectl_says("get configmap p -o yaml", r#"size: "2""#);
+    for (size, text) in
+        [(6, "size is above the limit"), (1, "a pool cannot shrink"), (4, "patched")]
+    {
+        kubectl_says(
+            &format!("patch pool p --type=merge -p {}", json!({"spec": {"size": size}})),
+            text,
+        );
+    }
+    kubectl_says("get pool p -o yaml", "observedGeneration: 2");
+    kubectl_says("delete configmap p", "deleted");
+    kubectl_says("get configmap p -o yaml", r#"size: "4""#);
+    kubectl_says("get pool p -o jsonpath={.metadata.finalizers}", "example.com/pool");
+    kubectl_says("delete pool p --wait=false", "deleted");
+    kubectl_says("get pool p", "NotFound");
+    kubectl_says("get configmap p", "NotFound");
 }

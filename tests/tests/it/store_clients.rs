@@ -11,8 +11,7 @@ use etcd_client::{
     WatchOptions,
 };
 use kijabi_tests::etcd::{Kind, Member};
-use kijabi_tests::kubectl::clients_folder;
-use kijabi_tests::process::succeed;
+use kijabi_tests::process::{clients_folder, succeed};
 
 fn examples(interpreter: &str, script: &str, package: &str) {
     let (mut path, mut packages) = ("PYTHONPATH", clients_folder().join(package));

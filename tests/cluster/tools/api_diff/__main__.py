@@ -1,6 +1,7 @@
 """Starts kube-apiserver and `kijabi apiserver`, sends both the same requests, and sorts the differences.
 
-Neither runs controllers, so objects change only when a suite changes them.
+Another build of Kijabi can take the place of kube-apiserver; then no difference counts as known.
+Neither server runs controllers, so objects change only when a suite changes them.
 """
 
 import argparse
@@ -43,8 +44,9 @@ def differing(file: str) -> set[str]:
 
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="api_diff", description=__doc__)
-    parser.add_argument("kube_apiserver", help="the path of the program")
+    parser.add_argument("kube_apiserver", help="the path of the program, or of another build of Kijabi")
     parser.add_argument("suites", nargs="*", default=SUITES, help=", ".join(SUITES))
+    parser.add_argument("--level", help="Kijabi's API level; default: the nearest to the other server's")
     parser.add_argument("--sample", type=float, default=1, help="mutate: the share of its cases to send")
     parser.add_argument("--seed", type=int, default=1, help="mutate: chooses the sample")
     parser.add_argument("--only", default="", help="mutate: a pattern for the names of objects in seeds.yaml")
@@ -59,13 +61,21 @@ def arguments() -> argparse.Namespace:
 
 def main() -> None:
     options = arguments()
-    version = subprocess.check_output([options.kube_apiserver, "--version"], text=True).split()[-1]
+    banner = subprocess.check_output([options.kube_apiserver, "--version"], text=True).strip()
+    options.is_kijabi = banner.startswith("kijabi")
+    if options.is_kijabi and (options.record or options.cache):
+        raise SystemExit("--record and --cache need a real kube-apiserver")
+    version = banner.split()[-1]
+    level = options.level or ("1.36" if version < "v1.37" and not options.is_kijabi else "")
     with Servers() as servers:
-        real = start_kubernetes(servers, options.kube_apiserver, version, options.ranges)
+        if options.is_kijabi:
+            real = start_kijabi(servers, options.ranges, level, options.kube_apiserver)
+        else:
+            real = start_kubernetes(servers, options.kube_apiserver, version, options.ranges)
         log = servers.enter_context(options.out.open("w", buffering=1)) if options.out else None
         run = Run(
             real,
-            start_kijabi(servers, options.ranges, "1.36" if version < "v1.37" else ""),
+            start_kijabi(servers, options.ranges, level),
             options,
             log,
             Cache(options.cache, [version, GATES, options.ranges]),

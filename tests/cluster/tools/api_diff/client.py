@@ -90,7 +90,7 @@ class Side:
         return self.connection.getresponse()
 
 
-def start_kijabi(servers: Servers, ranges: str = RANGES, level: str = "") -> Side:
+def start_kijabi(servers: Servers, ranges: str = RANGES, level: str = "", program: str = "kijabi") -> Side:
     """An API server with the settings that `Servers.kube_apiserver` gives the real one."""
     api = servers.apiserver(
         "--token-auth-file=" + servers.file("tokens.csv", f"{ADMIN_TOKEN},admin,1,system:masters"),
@@ -98,5 +98,6 @@ def start_kijabi(servers: Servers, ranges: str = RANGES, level: str = "") -> Sid
         f"--service-cluster-ip-range={ranges}",
         "--cluster-defaults=never",
         f"--emulated-version={level}",
+        program=program,
     )
     return Side(api)

@@ -69,7 +69,7 @@ class Run:
             self.counts[self.suite]["not judged"] += 1
             return real, ours
         found = compare(real, ours)
-        why = found and found.kind != "WORDING" and reason(name, found)
+        why = found and found.kind != "WORDING" and not self.options.is_kijabi and reason(name, found)
         self.counts[self.suite]["EXPLAINED" if why else found.kind if found else "SAME"] += 1
         if why:
             self.explained[why] += 1

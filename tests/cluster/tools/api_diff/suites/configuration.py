@@ -28,17 +28,17 @@ FILES = {
 }
 
 
-def start(program: str | None, store: list[str], flag: str, content: bytes) -> Answer:
-    """200 if the server becomes ready, 400 if it ends. Without a program it is Kijabi's."""
+def start(program: str, is_kijabi: bool, store: list[str], flag: str, content: bytes) -> Answer:
+    """200 if the server becomes ready, 400 if it ends."""
     with Servers() as servers:
         file = Path(servers.file("configuration", ""))
         file.write_bytes(content)
         flags = [f"--{flag}={file}"] + [f"--audit-log-path={file}.log"] * flag.startswith("audit")
         try:
-            if program:
-                servers.kube_apiserver(program, *flags, store=store)
+            if is_kijabi:
+                servers.apiserver(*flags, store=store, program=program)
             else:
-                servers.apiserver(*flags, store=store)
+                servers.kube_apiserver(program, *flags, store=store)
         except RuntimeError:
             return Answer(400, "the server ended")
     return Answer(200, "")
@@ -46,8 +46,9 @@ def start(program: str | None, store: list[str], flag: str, content: bytes) -> A
 
 def main(run: Run) -> None:
     with Servers() as servers:
-        stores = {program: list(servers.store()) for program in (run.options.kube_apiserver, None)}
+        programs = [(run.options.kube_apiserver, run.options.is_kijabi), ("kijabi", True)]
+        stores = {program: list(servers.store()) for program in programs}
         for flag, text in FILES.items():
             for form, save in FORMS.items():
-                answers = (start(program, store, flag, save(text)) for program, store in stores.items())
+                answers = (start(*program, store, flag, save(text)) for program, store in stores.items())
                 run.judge(f"--{flag}: {form}", *answers)
