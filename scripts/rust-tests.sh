@@ -70,8 +70,10 @@ run_job() {
     local name program tests count passed began code
     while read -r name program tests; do
         count=$(wc -w <<<"$tests") began=$SECONDS code=0
+        # libtest has no time limit. In the foreground, Ctrl-C still reaches the test's servers.
         # shellcheck disable=SC2086 # each test is an argument
-        env -C "${name%/*}" "$programs/$program" --test-threads=1 --exact $tests >"$1.log" 2>&1 </dev/null || code=$?
+        timeout --foreground --verbose 30m env -C "${name%/*}" "$programs/$program" --test-threads=1 --exact $tests \
+            >"$1.log" 2>&1 </dev/null || code=$?
         passed=$(sed -n 's/^test result: [A-Za-z]*\. \([0-9]*\) passed.*/\1/p' "$1.log" | tail -n 1)
         # A program that crashes after its report has failed, too.
         ((code == 0 || passed < count)) || passed=0

@@ -9,6 +9,7 @@
 mod cases;
 
 use std::fmt::Debug;
+use std::time::Duration;
 
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::ResponseHeader;
@@ -19,10 +20,11 @@ use kijabi_proto::{v3electionpb as election, v3lockpb as lock};
 use kijabi_tests::etcd::{Client, Kind, Member, other_etcd};
 use tonic::{Response, Status};
 
-use cases::{Call, WatchStep};
+use cases::{Call, Case, WatchStep};
 
 /// Cases that there must be, and how many of them are errors or odd inputs.
 const CASES_MIN: usize = 600;
+const CASE_LIMIT: Duration = Duration::from_secs(120);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn our_member_answers_as_debians_etcd_does() {
@@ -37,7 +39,7 @@ async fn our_member_answers_as_etcd_3_7_does() {
 }
 
 async fn compare() {
-    let (ours, theirs) = (Member::start(Kind::Ours), Member::start(Kind::Debians));
+    let (mut ours, mut theirs) = (Member::start(Kind::Ours), Member::start(Kind::Debians));
     let (our_client, their_client) = (ours.client().await, theirs.client().await);
     let cases = cases::all(other_etcd().is_some());
     let odd = cases.iter().filter(|case| case.odd).count();
@@ -45,8 +47,10 @@ async fn compare() {
     println!("{} cases, {odd} of them errors or odd inputs", cases.len());
     let mut differences = Vec::new();
     for case in &cases {
-        let (our_answer, their_answer) =
-            tokio::join!(ask(&our_client, &case.call), ask(&their_client, &case.call));
+        let (our_answer, their_answer) = tokio::join!(
+            ask_in_time("our member", &mut ours, &our_client, case),
+            ask_in_time("etcd", &mut theirs, &their_client, case)
+        );
         if our_answer != their_answer && !is_other_refusal(&case.call, &our_answer, &their_answer) {
             let name = &case.name;
             let (theirs, ours) = (shorten(&their_answer), shorten(&our_answer));
@@ -60,6 +64,13 @@ async fn compare() {
         cases.len(),
         differences.join("\n")
     );
+}
+
+async fn ask_in_time(who: &str, member: &mut Member, client: &Client, case: &Case) -> String {
+    let answer = tokio::time::timeout(CASE_LIMIT, Box::pin(ask(client, &case.call))).await;
+    answer.unwrap_or_else(|_| {
+        panic!("{}\n{who} does not answer {:?}", member.program().output(), case.name)
+    })
 }
 
 /// Enough of an answer to see what differs.
@@ -199,7 +210,7 @@ async fn contend(client: &Client, call: Call) -> String {
                 if answer.contains("granted_ttl: 0") {
                     return answer;
                 }
-                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+                tokio::time::sleep(Duration::from_millis(100)).await;
             }
             panic!("lease {id} does not expire")
         }
