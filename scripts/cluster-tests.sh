@@ -29,7 +29,9 @@ on_master() {
 
 up() {
     "$root/scripts/install.sh" network browser monitoring
-    "$root/scripts/runtime.sh" >/dev/null # now: the tests have no route to a mirror
+    # Now: the tests have no route to a mirror. `cargo metadata` needs crates that no build downloads.
+    "$root/scripts/runtime.sh" >/dev/null
+    cargo fetch --locked --quiet
     "$root/scripts/lab.sh" up --workers 2 --families 4,6 | grep 'is up'
     mkdir "$folder/.registry"
     cat >"$folder/.registry/config.yml" <<TEXT
