@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 
-use super::lock;
+use super::{encryption, lock};
 
 pub(crate) const ADMIN_KUBECONFIG: &str = "admin.conf";
 pub(crate) const AGENT_DIR: &str = "agent";
@@ -25,12 +25,10 @@ pub(crate) const LAST_ERROR: &str = "last-error";
 
 /// Kijabi's entries by directory, inner ones first. `*` stands for any text. The agent's teardown
 /// removes the rest.
-const OWN: [(&str, &[&str]); 8] = [
+const OWN: [(&str, &[&str]); 6] = [
     (INHERITED_DIR, &["*file", "*-config"]),
     (HISTORY_DIR, &["db", "download", kijabi_history::IMPORT_FILE]),
     ("store", &["member", "member.new", "member.replaced", "restore.new", "LOCK"]),
-    ("pki/etcd", KEYS),
-    ("pki", KEYS),
     ("node", &["ca.crt", "client.pem", "serving.crt", "serving.key"]),
     ("agent", &["kubelet.crt", "kubelet.key", "client-ca.crt"]),
     (
@@ -67,16 +65,38 @@ const OWN: [(&str, &[&str]); 8] = [
         ],
     ),
 ];
-const KEYS: &[&str] = &[
+/// Kijabi's keys by directory. Each file has one of these names and one of `KEY_ENDINGS`, because
+/// administrators keep their users' keys beside the CA.
+const KEYS: [(&str, &[&str]); 2] = [
+    ("pki/etcd", &["ca.*", "server.*", "peer.*", "healthcheck-client.*", ".lock"]),
+    (
+        PKI_DIR,
+        &[
+            "ca.*",
+            "sa.*",
+            "apiserver.*",
+            "apiserver-kubelet-client.*",
+            "front-proxy-ca.*",
+            "front-proxy-client.*",
+            "client-ca.*",
+            "client-kubernetes-admin.*",
+            "client-system_3a*",
+            "kubelet-*",
+            "encryption-config.*",
+            ".lock",
+        ],
+    ),
+];
+const KEY_ENDINGS: &[&str] = &[
     "*.crt",
     "*.key",
     "*.crt.new",
     "*.cross",
     "*.old",
     "sa.pub",
-    "encryption-config.seen",
+    "*.seen",
     ".lock",
-    super::encryption::FILE,
+    encryption::FILE,
 ];
 /// Where the data of `local-path` volumes is.
 pub(crate) const VOLUMES: &str = "agent/volumes";
@@ -102,22 +122,32 @@ pub(crate) fn remove(data: &Path, with_volumes: bool) -> anyhow::Result<()> {
     let _ = std::fs::remove_dir(data.join(VOLUMES));
     let _ = std::fs::remove_dir(data.join("agent/manifests"));
     for (directory, names) in OWN {
-        // Symlinked keys, such as those in /etc/kubernetes/pki, belong to the user.
-        let is_linked = [directory, PKI_DIR].iter().any(|it| data.join(it).is_symlink());
-        if directory.starts_with(PKI_DIR) && is_linked {
-            continue;
-        }
         let directory = data.join(directory);
         remove_all(&directory, names)?;
         // It stays if it is a mount point or has other files.
         let _ = std::fs::remove_dir(directory);
     }
+    remove_keys(data)?;
     // Volumes that stay are still Kijabi's to delete later.
     if volumes(data).is_empty() {
         remove_all(data, &[lock::FILE])?;
     }
     drop(held);
     let _ = std::fs::remove_dir(data);
+    Ok(())
+}
+
+fn remove_keys(data: &Path) -> anyhow::Result<()> {
+    for (directory, names) in KEYS {
+        // Symlinked keys, such as those in /etc/kubernetes/pki, belong to the user.
+        if [directory, PKI_DIR].iter().any(|it| data.join(it).is_symlink()) {
+            continue;
+        }
+        let directory = data.join(directory);
+        let (named, keys) = (matching(&directory, names), matching(&directory, KEY_ENDINGS));
+        named.iter().filter(|path| keys.contains(path)).try_for_each(|path| remove_tree(path))?;
+        let _ = std::fs::remove_dir(directory);
+    }
     Ok(())
 }
 
@@ -230,6 +260,26 @@ mod tests {
         let directory = directory_with(&own);
         remove(directory.path(), false).unwrap();
         assert!(!directory.path().exists());
+    }
+
+    #[test]
+    fn the_users_keys_stay_beside_the_generated_ones() {
+        let others = ["pki/ca.key.bak", "pki/client-jane.crt", "pki/etcd/jane.key", "pki/jane.key"];
+        let rotated = ["pki/ca.key.1.old", "pki/encryption-config.yaml.2.old"];
+        let directory = directory_with(&[&others[..], &rotated[..]].concat());
+        let (data, keys) = (directory.path(), directory.path().join(PKI_DIR));
+        let pki = kijabi_pki::Pki::ensure(&keys, &kijabi_pki::PkiOptions::default()).unwrap();
+        pki.admin_kubeconfig().unwrap();
+        pki.node_kubeconfig("a.example").unwrap();
+        pki.node_serving("a.example", &[]).unwrap();
+        kijabi_pki::StorePki::ensure(&keys, "a", [127, 0, 0, 1].into()).unwrap();
+        encryption::ensure(&keys).unwrap();
+
+        remove(data, true).unwrap();
+        let mut left = [matching(&keys, &["*"]), matching(&keys.join("etcd"), &["*"])].concat();
+        left.retain(|path| path.is_file());
+        left.sort();
+        assert_eq!(left, others.map(|file| data.join(file)));
     }
 
     #[test]

@@ -65,11 +65,11 @@ def test_without_privileges_the_demo_has_simulated_nodes(tmp_path_factory):
         code, said = make("up", data)
         assert code == 0 and "the tour" not in said and "runs already" in said, said
         assert run("kubectl", f"--kubeconfig={data}/admin.conf", *replicas) == "1"
-        write(data, {"notes": "mine"})
+        write(data, {"notes": "mine", "pki/jane.key": "mine"})
     finally:
         code, said = make("down", data)
     assert code == 0 and "notes" in said, said
-    assert read(data) == {"notes": "mine"}
+    assert read(data) == {"notes": "mine", "pki/jane.key": "mine"}
 
 
 def test_down_can_find_a_process_that_has_not_written_its_pid_yet(tmp_path):
