@@ -20,7 +20,7 @@ ready-http-space volume-secret-group volume-empty-sub-path volume-memory-size-of
 volume-unused-absent volume-projected-many volume-downward-annotations env-secret-binary env-references
 dns-empty-value dns-duplicates dns-many-servers hosts-fqdn-too-long hosts-override-subdomain
 message-shared-limit init-sidecar-not-ready delete-pre-stop-hangs resources-too-much-storage
-admit-wrong-selector admit-selector volume-configmap-absent delete-success
+admit-wrong-selector admit-selector volume-configmap-absent delete-success init-sidecar-then-failure
 """.split()
 NAMES = list(CASES) if os.environ.get("KIJABI_CORPUS") == "all" else SAMPLE
 

@@ -307,6 +307,8 @@ fn phase(
         return end.to_owned();
     }
     let policy = Policy::of(view.pod);
+    // The pod is not terminal while anything runs, such as a sidecar that is being stopped.
+    let lingers = view.observed.containers.iter().any(|it| it.state == RunState::Running);
     let mut waits_for_init = false;
     for (wanted, status) in init_containers(view.pod).iter().zip(init) {
         let done = if is_sidecar(wanted) {
@@ -319,7 +321,7 @@ fn phase(
             && exit_code(status)
                 .is_some_and(|code| code != 0 && !runs_again(view.pod, wanted, code))
         {
-            return "Failed".to_owned();
+            return if lingers { "Pending" } else { "Failed" }.to_owned();
         }
         waits_for_init |= !done;
     }
@@ -335,8 +337,6 @@ fn phase(
         latest.is_some_and(|run| view.local.to_restart.contains(&run.id))
             || exit_code(status).is_some_and(|code| policy.restarts_container(wanted, code))
     });
-    // The pod is not terminal while anything runs, such as a sidecar that is being stopped.
-    let lingers = view.observed.containers.iter().any(|it| it.state == RunState::Running);
     let phase = if running > 0 || restarts || (lingers && !ended.is_empty()) {
         "Running"
     } else if ended.is_empty() {
