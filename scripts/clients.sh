@@ -47,7 +47,7 @@ from_pypi_for_python() { # folder requirement...
 
 from_npm() { # folder package
     rm -rf "${cache:?}/$1" "$cache/$1.part"
-    npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$cache/$1.part" "$2" >/dev/null
+    npm install --loglevel=error --no-audit --no-fund --ignore-scripts --prefix "$cache/$1.part" "$2" >/dev/null
     mv "$cache/$1.part" "$cache/$1"
 }
 
