@@ -47,8 +47,10 @@ build() {
     flags=(-Ctarget-feature=+crt-static "--remap-path-prefix=$crates=crates" "--remap-path-prefix=$PWD=kijabi" "$@")
     # With partial RELRO rustc calls other crates directly; `-z now` makes the linked program full RELRO.
     [ "$arch" != amd64 ] || flags+=(-Crelro-level=partial "-Clink-arg=-Wl,-z,now")
-    # GNU ld needs the C library again after libstdc++, and glibc's libm needs a small GOT.
-    [ "$arch" != arm64 ] || flags+=(-Crelocation-model=static "-Clink-arg=-Wl,-Bstatic,--start-group,-lm,-lc,-lgcc,-lgcc_eh,--end-group")
+    # glibc's libm needs a small GOT. The linker is Rust's lld: in a static program, GNU ld cannot link a call
+    # to memcpy across more than 128 MiB of code.
+    [ "$arch" != arm64 ] ||
+        flags+=(-Crelocation-model=static -Clink-arg=-fuse-ld=lld "-Clink-arg=-B$(rustc --print target-libdir)/../bin/gcc-ld")
     # With --target, build scripts and macros are built without these flags.
     # The date is fixed: when it changes, cargo rebuilds the crates with C code and all that use them.
     SOURCE_DATE_EPOCH=0 ROCKSDB_LIB_DIR="$libraries" KIJABI_COMMIT="$(git rev-parse HEAD || echo unknown)" \
