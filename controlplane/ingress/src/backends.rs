@@ -17,7 +17,7 @@ use kube::ResourceExt as _;
 use parking_lot::Mutex;
 
 use crate::annotations::{SHARE_WITH, is_shared_with};
-use crate::failure::Failure;
+use crate::failure::{Failure, NameError};
 use crate::limits::{HOPS_MAX, KNOWN_ADDRESSES_MAX, TRIES_MAX};
 use crate::target::{Port, Target};
 
@@ -145,7 +145,8 @@ impl Backends {
             let list = service.as_ref().and_then(|it| it.annotations().get(SHARE_WITH));
             // The controller is not subject to network policies, so the other namespace has to agree.
             if own != asked_by && !list.is_some_and(|list| is_shared_with(list, asked_by)) {
-                let why = format!("needs {} to have {SHARE_WITH}: {asked_by}", target.service);
+                let namespace = asked_by.clone();
+                let why = NameError::NotShared { service: target.service, namespace };
                 return Err(Failure::ExternalName(first.service.clone(), why));
             }
             let spec = service.as_ref().and_then(|it| it.spec.as_ref());

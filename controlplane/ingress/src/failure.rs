@@ -3,6 +3,7 @@
 use http::{HeaderValue, StatusCode};
 use kijabi_client::Key;
 
+use crate::annotations::SHARE_WITH;
 use crate::limits::MESSAGE_MAX;
 use crate::target::Port;
 
@@ -49,7 +50,7 @@ pub(crate) enum Failure {
     #[error("no pod of {0} is ready")]
     NotReady(Key),
     #[error("the ExternalName of {0} {1}")]
-    ExternalName(Key, String),
+    ExternalName(Key, NameError),
     #[error("the request goes round in a loop of ExternalName Services")]
     Loop,
     #[error("cannot connect to {0}: {1}")]
@@ -60,6 +61,19 @@ pub(crate) enum Failure {
     ConnectTimeout(Key, u64),
     #[error("{0} did not answer within {1} s")]
     Timeout(Key, u64),
+}
+
+/// Why an ExternalName is not followed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum NameError {
+    #[error("is not a host name")]
+    Invalid,
+    #[error("does not resolve")]
+    Unknown,
+    #[error("leads to this machine, a link-local address or into the cluster")]
+    Inside,
+    #[error("needs {service} to have {SHARE_WITH}: {namespace}")]
+    NotShared { service: Key, namespace: String },
 }
 
 impl Failure {

@@ -29,7 +29,7 @@ use self::dial::{Connector, Dialer};
 use self::replay::Replay;
 use crate::backends::{Backends, Endpoints};
 use crate::body::{Body, BoxError, Progress};
-use crate::failure::Failure;
+use crate::failure::{Failure, NameError};
 use crate::limits::{HTTP2_REQUESTS_MAX, LOOKUPS_MAX, RESPONSE_TIMEOUT};
 use crate::target::Protocol;
 
@@ -189,18 +189,13 @@ impl Upstream {
     }
 
     fn check_external(&self, service: &Key, address: &str) -> Result<(), Failure> {
-        let refused = |why: &str| Failure::ExternalName(service.clone(), why.to_owned());
+        let refused = |why| Failure::ExternalName(service.clone(), why);
         // The connector does not ask the resolver about a literal address.
         if address.parse().is_ok_and(|address| !self.resolver.is_outside(address)) {
-            return Err(refused(&Unresolved::Inside.to_string()));
+            return Err(refused(NameError::Inside));
         }
-        Authority::try_from(address).map(drop).map_err(|_| refused("is not a host name"))
+        Authority::try_from(address).map(drop).map_err(|_| refused(NameError::Invalid))
     }
-}
-
-/// Whether an external name was rejected for resolving into the cluster.
-pub(crate) fn leads_inside(failure: &Failure) -> bool {
-    matches!(failure, Failure::ExternalName(_, why) if *why == Unresolved::Inside.to_string())
 }
 
 /// Whether the backend did answer, but not in HTTP.
@@ -221,8 +216,8 @@ fn explain(call: &Call<'_>, error: &UpstreamError) -> Failure {
     let root = std::iter::successors(Some(top), |it| (*it).source()).last().unwrap_or(top);
     let is_timeout = root.is::<tokio::time::error::Elapsed>()
         || root.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::TimedOut);
-    if root.is::<Unresolved>() {
-        Failure::ExternalName(service, root.to_string())
+    if let Some(why) = root.downcast_ref::<NameError>() {
+        Failure::ExternalName(service, why.clone())
     } else if is_connect && is_timeout {
         Failure::ConnectTimeout(service, call.connect_timeout.as_secs())
     } else if is_connect {
@@ -236,14 +231,6 @@ fn explain(call: &Call<'_>, error: &UpstreamError) -> Failure {
         };
         Failure::BadAnswer(service, format!("{root} (backend-protocol {spoken})"))
     }
-}
-
-#[derive(Debug, thiserror::Error)]
-enum Unresolved {
-    #[error("does not resolve")]
-    Unknown,
-    #[error("leads to this machine, a link-local address or into the cluster")]
-    Inside,
 }
 
 /// Resolves the names of ExternalName Services, to addresses outside the cluster only: the controller
@@ -271,10 +258,10 @@ impl Resolver {
 
 impl tower::Service<Name> for Resolver {
     type Response = std::vec::IntoIter<SocketAddr>;
-    type Error = Unresolved;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Unresolved>> + Send>>;
+    type Error = NameError;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, NameError>> + Send>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Unresolved>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), NameError>> {
         Poll::Ready(Ok(()))
     }
 
@@ -284,11 +271,11 @@ impl tower::Service<Name> for Resolver {
             let turn = LOOKUPS.acquire().await;
             let lookup = tasks::blocking(move || {
                 let _turn = turn;
-                let all = (name.as_str(), 0).to_socket_addrs().map_err(|_| Unresolved::Unknown)?;
+                let all = (name.as_str(), 0).to_socket_addrs().map_err(|_| NameError::Unknown)?;
                 let outside: Vec<_> = all.filter(|it| resolver.is_outside(*it)).collect();
-                if outside.is_empty() { Err(Unresolved::Inside) } else { Ok(outside.into_iter()) }
+                if outside.is_empty() { Err(NameError::Inside) } else { Ok(outside.into_iter()) }
             });
-            lookup.await.unwrap_or(Err(Unresolved::Unknown))
+            lookup.await.unwrap_or(Err(NameError::Unknown))
         })
     }
 }

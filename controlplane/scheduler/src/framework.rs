@@ -88,6 +88,16 @@ impl Shortage {
     pub fn is_any(self) -> bool {
         self != Self::default()
     }
+
+    /// The names of the insufficient resources that `pod` requests. The number of pods is not one.
+    pub fn resources(self, pod: &PodInfo) -> impl Iterator<Item = &str> {
+        let named =
+            [(self.cpu, "cpu"), (self.memory, "memory"), (self.ephemeral, "ephemeral-storage")];
+        let scalars = pod.requests.scalars.iter().enumerate().take(64);
+        let scalars =
+            scalars.map(move |(bit, (name, _))| (self.scalars & (1 << bit) != 0, &**name));
+        named.into_iter().chain(scalars).filter_map(|(is_short, name)| is_short.then_some(name))
+    }
 }
 
 /// Why a node was rejected. It is `Copy`, so that filtering 5,000 nodes allocates nothing.
@@ -275,20 +285,10 @@ impl fmt::Display for Reason {
 /// The messages for a reason. Each insufficient resource has its own.
 pub fn texts_of(reason: Reason, pod: &PodInfo) -> Vec<String> {
     let Reason::Short(shortage) = reason else { return vec![reason.to_string()] };
-    let named = [
-        (shortage.pods, "Too many pods"),
-        (shortage.cpu, "Insufficient cpu"),
-        (shortage.memory, "Insufficient memory"),
-        (shortage.ephemeral, "Insufficient ephemeral-storage"),
-    ];
-    let mut texts: Vec<String> =
-        named.iter().filter(|(short, _)| *short).map(|(_, text)| (*text).to_owned()).collect();
-    for (bit, (name, _)) in pod.requests.scalars.iter().enumerate().take(64) {
-        if shortage.scalars & (1 << bit) != 0 {
-            texts.push(format!("Insufficient {name}"));
-        }
-    }
-    texts
+    let pods = shortage.pods.then(|| "Too many pods".to_owned());
+    pods.into_iter()
+        .chain(shortage.resources(pod).map(|name| format!("Insufficient {name}")))
+        .collect()
 }
 
 /// `<count> <text>`, sorted as text, separated by commas.

@@ -10,14 +10,14 @@ use http_body_util::BodyExt as _;
 use super::{Answer, Forwarder, Origin, RequestInfo, count_hop};
 use crate::backends::Endpoints;
 use crate::external_auth::ExternalAuth;
-use crate::failure::Failure;
+use crate::failure::{Failure, NameError};
 use crate::headers::{self, Host};
 use crate::limits::{AUTH_BODY_WAIT_MAX, CONNECT_TIMEOUT, RESPONSE_TIMEOUT};
 use crate::path::Path;
 use crate::site::Site;
 use crate::target::Protocol;
 use crate::template::Values;
-use crate::upstream::{Call, leads_inside};
+use crate::upstream::Call;
 use crate::{access, body, snippet};
 
 impl Forwarder {
@@ -86,7 +86,9 @@ impl Forwarder {
         };
         match self.upstream.ask(&call, body).await {
             // Any namespace can claim any host, so another one's counts only if the DNS agrees.
-            Err(failure) if owner.is_some() && service == site.key && leads_inside(&failure) => {
+            Err(Failure::ExternalName(_, NameError::Inside))
+                if owner.is_some() && service == site.key =>
+            {
                 self.ask_own(host, &from, parts.clone()).await
             }
             answer => answer,

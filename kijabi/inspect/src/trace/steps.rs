@@ -47,12 +47,15 @@ pub(crate) struct Step {
     /// The time that the object gives for it, in whole seconds.
     #[serde(skip)]
     stated: Option<Timestamp>,
+    /// What its container did, if that explains a restart.
+    #[serde(skip)]
+    cause: String,
 }
 
 impl Step {
     pub(super) fn new(time: Timestamp, stage: Stage, text: String) -> Self {
-        let warning = stage == Stage::Gap;
-        Self { time, took_millis: 0, stage, text, warning, run: (String::new(), 0), stated: None }
+        let (warning, run, cause) = (stage == Stage::Gap, (String::new(), 0), String::new());
+        Self { time, took_millis: 0, stage, text, warning, run, stated: None, cause }
     }
 
     pub(crate) fn stage_name(&self) -> String {
@@ -188,6 +191,7 @@ impl Steps {
                     self.add(format!("-{name}/{number}"), Some(ended), Stage::Exit, text)
             {
                 (step.run, step.warning) = ((name.to_owned(), number), run.int("exitCode") != 0);
+                step.cause = ending(run);
             }
         }
     }
@@ -222,7 +226,10 @@ impl Steps {
         if let Some(step) = self.add(key, stated, stage, message.to_owned()) {
             step.time = step.time.min(latest);
             step.warning = is_warning;
+            // The kubelet gives the cause of a kill only in its message.
             if message.ends_with("will be restarted") {
+                let rest = message.split_once(&format!(" {name} ")).map_or("", |(_, rest)| rest);
+                step.cause = rest.trim_end_matches(", will be restarted").into();
                 step.run.0 = name.into();
             }
         }
@@ -253,9 +260,7 @@ impl Steps {
         for step in &mut self.all {
             step.took_millis = step.time.as_millisecond() - before.as_millisecond();
             before = step.time;
-            let name = step.run.0.clone();
-            let rest = step.text.split_once(&format!(" {name} ")).map_or("", |(_, rest)| rest);
-            let cause = rest.trim_end_matches(", will be restarted").to_owned();
+            let (name, cause) = (step.run.0.clone(), step.cause.clone());
             match step.stage {
                 Stage::Event if !name.is_empty() => _ = causes.insert(name, cause),
                 Stage::Exit => _ = causes.entry(name).or_insert(cause),

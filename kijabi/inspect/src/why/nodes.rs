@@ -9,7 +9,7 @@ use kijabi_client::Key;
 use kijabi_model::quantity::{Format, Quantity};
 use kijabi_scheduler::check::Check;
 use kijabi_scheduler::cluster::Cluster;
-use kijabi_scheduler::framework::{Reason, texts_of};
+use kijabi_scheduler::framework::Reason;
 use kijabi_scheduler::node::Node;
 use kijabi_scheduler::plugins::node_volume_limits;
 use kijabi_scheduler::pod::{PREFER_NO_SCHEDULE, PodInfo};
@@ -113,8 +113,12 @@ fn describe(reason: Reason, pod: &PodInfo, node: &Node) -> String {
             let lacking = wanted.filter(|(key, value)| node.labels.get(*key) != Some(*value));
             lacking.map(|(key, value)| format!("lacks label {key}={value}")).collect()
         }
-        Reason::Short(_) => {
-            texts_of(reason, pod).iter().map(|text| shortage(text, pod, node)).collect()
+        Reason::Short(short) => {
+            let pods =
+                short.pods.then(|| format!("has its limit of {} pods", node.allocatable.pods));
+            pods.into_iter()
+                .chain(short.resources(pod).map(|name| shortage(name, pod, node)))
+                .collect()
         }
         _ => Vec::new(),
     };
@@ -124,10 +128,7 @@ fn describe(reason: Reason, pod: &PodInfo, node: &Node) -> String {
     particulars.join("; ")
 }
 
-fn shortage(text: &str, pod: &PodInfo, node: &Node) -> String {
-    let Some(name) = text.strip_prefix("Insufficient ") else {
-        return format!("has its limit of {} pods", node.allocatable.pods);
-    };
+fn shortage(name: &str, pod: &PodInfo, node: &Node) -> String {
     let show = |amount: i64| match name {
         "cpu" => Quantity::from_milli(amount),
         _ if amount >= MIB => Quantity::from_units(amount / MIB * MIB, Format::Binary),

@@ -7,9 +7,9 @@ use serde_json::Value;
 
 use super::facts::{Query, pod_path};
 use super::signals::logs::log_lines;
+use super::status::warnings_where;
 use super::{
     Diagnosis, Exemption, Facts, Reason, claim, deletion, drain, is_recent, policy, terminating,
-    warnings,
 };
 use crate::limits;
 use crate::objects::{self, Health, condition, ending, meta};
@@ -121,12 +121,8 @@ fn stopping(facts: &Facts, pod: &Value) -> Diagnosis {
         ));
     }
     diagnosis.reasons.extend(deletion::release("it", "pod", pod));
-    let warnings = warnings(facts, pod).into_iter();
-    diagnosis
-        .reasons
-        .extend(warnings.filter(|it| {
-            it.text.starts_with("FailedKill") || it.text.starts_with("FailedPreStop")
-        }));
+    let is_of_stopping = |it: &str| it.starts_with("FailedKill") || it.starts_with("FailedPreStop");
+    diagnosis.reasons.extend(warnings_where(facts, pod, is_of_stopping));
     diagnosis
 }
 
@@ -150,8 +146,7 @@ fn unready(facts: &Facts, pod: &Value) -> Diagnosis {
     reasons.extend(closed.map(|gate| Reason::new(format!("readiness gate {gate} is not True"))));
     reasons.extend(left_running(pod));
     if reasons.is_empty() {
-        reasons = warnings(facts, pod);
-        reasons.retain(|it| !it.text.starts_with("FailedScheduling"));
+        reasons = warnings_where(facts, pod, |reason| reason != "FailedScheduling");
     }
     if reasons.is_empty() {
         let last = events.last().map(|event| format!("last event: {}", objects::reason(event)));

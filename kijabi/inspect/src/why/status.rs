@@ -96,7 +96,17 @@ pub(super) fn all_of(
 
 /// The newest warning of each reason, oldest first.
 pub(super) fn warnings(facts: &Facts, object: &Value) -> Vec<Reason> {
+    warnings_where(facts, object, |_| true)
+}
+
+/// The same, of the events whose `reason` field is wanted.
+pub(super) fn warnings_where(
+    facts: &Facts,
+    object: &Value,
+    is_wanted: fn(&str) -> bool,
+) -> Vec<Reason> {
     let mut events = facts.events(object);
+    events.retain(|it| is_wanted(it.text("reason")));
     let mut seen = std::collections::HashSet::new();
     events.reverse();
     events.retain(|it| it.text("type") == "Warning" && seen.insert(it.text("reason").to_owned()));

@@ -19,6 +19,9 @@ pub(crate) struct Problem {
     /// The setting in which the control plane machines differ.
     #[serde(skip)]
     pub(crate) setting: Option<String>,
+    /// The state of a node, in which others may be too.
+    #[serde(skip)]
+    pub(super) node_state: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -66,7 +69,18 @@ impl Problem {
             message: message.to_string(),
             remedy: remedy.to_string(),
             setting: None,
+            node_state: None,
         }
+    }
+
+    pub(super) fn of_node(
+        name: &str,
+        state: &'static str,
+        severity: Severity,
+        remedy: &str,
+    ) -> Self {
+        let problem = Self::new(Kind::Node, severity, nodes_in(state, &[name]), remedy).on(name);
+        Self { node_state: Some(state), ..problem }
     }
 
     pub(crate) fn on(self, machine: impl Into<String>) -> Self {
@@ -104,18 +118,52 @@ pub(super) fn listed(names: &[&str]) -> String {
     format!("{}{more}", names[..names.len().min(NAMES_MAX)].join(", "))
 }
 
+fn nodes_in(state: &str, names: &[&str]) -> String {
+    format!("nodes {state}: {}", listed(names))
+}
+
 /// A line for each problem. Nodes in the same state share one.
 pub(crate) fn lines(problems: &[Problem]) -> Vec<String> {
-    fn state(it: &Problem) -> Option<&str> {
-        it.message.strip_suffix(it.machine.as_ref()?).filter(|_| it.kind == Kind::Node)
-    }
     let line = |same: &[Problem]| {
         let mut first = same[0].clone();
-        if let Some(state) = state(&same[0]) {
+        if let Some(state) = first.node_state {
             let names: Vec<_> = same.iter().filter_map(|it| it.machine.as_deref()).collect();
-            first.message = format!("{state}{}", listed(&names));
+            first.message = nodes_in(state, &names);
         }
         first.to_string()
     };
-    problems.chunk_by(|a, b| state(a).is_some() && state(a) == state(b)).map(line).collect()
+    problems
+        .chunk_by(|a, b| a.node_state.is_some() && a.node_state == b.node_state)
+        .map(line)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_nodes_in_the_same_state_share_a_line() {
+        let node = |name, state| Problem::of_node(name, state, Severity::Error, "look");
+        let other = |name: &str| {
+            Problem::new(Kind::Node, Severity::Error, format!("no report of {name}"), "ask")
+                .on(name)
+        };
+        let problems = [
+            node("a", "not ready"),
+            node("b", "not ready"),
+            node("b", "with a full disk"),
+            other("c"),
+            other("d"),
+        ];
+        assert_eq!(
+            lines(&problems),
+            [
+                "nodes not ready: a, b; look",
+                "nodes with a full disk: b; look",
+                "no report of c: ask",
+                "no report of d: ask"
+            ]
+        );
+    }
 }

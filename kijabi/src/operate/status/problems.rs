@@ -111,18 +111,11 @@ fn of_nodes(report: &Report, settings: Option<&Settings>) -> Vec<Problem> {
         )];
     };
     let mut found = Vec::new();
-    let mut name = |state: &str, is: fn(&NodeState) -> bool, remedy: &str| {
-        found.extend(nodes.iter().filter(|it| is(it)).map(
-            |NodeState { name, is_master, .. }| {
-                Problem::new(
-                    Kind::Node,
-                    Severity::of_outage(*is_master),
-                    format!("nodes {state}: {name}"),
-                    remedy,
-                )
-                .on(name)
-            },
-        ));
+    let mut name = |state: &'static str, is: fn(&NodeState) -> bool, remedy: &str| {
+        let problem = |it: &NodeState| {
+            Problem::of_node(&it.name, state, Severity::of_outage(it.is_master), remedy)
+        };
+        found.extend(nodes.iter().filter(|it| is(it)).map(problem));
     };
     name("not ready", |it| !it.ready, "see `kubectl describe node`");
     name("that do not answer", |it| it.ready && it.suspected, "check their power and network");
