@@ -60,7 +60,8 @@ plan() {
         echo "$name $program $test" >>"$work/$job"
     done
     while ((${#small[@]})); do
-        job=pool-3-$((++jobs))
+        # Those that start store members take minutes, and would leave a core idle at the end.
+        if [[ $name == store/server/@(it|auth) ]]; then job=pool-2-$((++jobs)); else job=pool-3-$((++jobs)); fi
         echo "$name $program ${small[*]:0:40}" >"$work/$job"
         small=("${small[@]:40}")
     done
