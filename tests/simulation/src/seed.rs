@@ -44,10 +44,12 @@ fn judge(Outcome { report, leases, .. }: Outcome) -> String {
 
 fn simulate(seed: u64, schedule: &Scenario) -> String {
     disable_fair_unlocking();
-    // The members share RocksDB's thread pools, which one hung disk must not use up.
+    // The members share RocksDB's thread pools, which hung disks must not use up. A member flushes
+    // its state on one thread, and a snapshot that it receives on one for each of five families.
+    let threads = 6 * schedule.members as i32;
     let mut pools = rocksdb::Env::new().expect("the default environment");
-    pools.set_high_priority_background_threads(schedule.members as i32 + 1);
-    pools.set_low_priority_background_threads(schedule.members as i32 + 1);
+    pools.set_high_priority_background_threads(threads);
+    pools.set_low_priority_background_threads(threads);
     let mut random = kijabi_faults::generator(seed, 11);
     let workers = if random.random_ratio(1, 8) { 2 } else { 1 };
     let load = Load {
