@@ -28,9 +28,8 @@ pub fn draw(random: &mut StdRng, members: usize, episodes: u64) -> (Plan, Vec<St
     let mut plan = Plan {
         value_bytes: value_bytes as usize,
         segment_bytes,
-        // As docs/guides/store-maintenance.md advises, where sixteen segments are 1 GiB. A sixth
-        // quota is for the tables that RocksDB has yet to merge: its write buffer is not to scale.
-        disk_bytes: random.random_ratio(2, 3).then_some(6 * quota + 16 * segment_bytes),
+        // As docs/guides/store-maintenance.md advises, where sixteen segments are 1 GiB.
+        disk_bytes: random.random_ratio(2, 3).then_some(5 * quota + 16 * segment_bytes),
         link_rate: random.random::<bool>().then(|| segment_bytes * random.random_range(5..50)),
         users: random.random_ratio(1, 3),
         steps: Vec::new(),
