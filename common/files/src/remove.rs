@@ -162,13 +162,11 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_bind_mount_of_the_same_file_system_is_not_entered() {
         let (_root, tree, outside) = scene();
         let (above, point) = (File::open(tree.join("a")).unwrap(), tree.join("a/b"));
-        match mount_bind(&outside, &point) {
-            Err(Errno::PERM) => return eprintln!("SKIPPED: mounting needs root"),
-            mounted => mounted.unwrap(),
-        }
+        mount_bind(&outside, &point).unwrap();
         let removed = [remove_tree(&tree), remove_tree(&point)];
         let entered = enter(&above, OsStr::new("b"));
         unmount(&point, UnmountFlags::DETACH).unwrap();

@@ -64,6 +64,7 @@ async fn until(server: &ApiServer, code: &str, request: &str, body: &str) -> Str
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn a_server_is_unhealthy_while_a_task_panics_and_frees_its_port_when_it_stops() {
     let (etcd, folder) = (Etcd::start().await, tempfile::tempdir().unwrap());
     let config = Config {

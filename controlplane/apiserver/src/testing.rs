@@ -1,5 +1,4 @@
-//! Test helpers: a real etcd on a free port, a TCP proxy and openssl. A test fails rather than
-//! skips if etcd is missing.
+//! Test helpers: a real etcd on a free port, a TCP proxy and openssl.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

@@ -45,13 +45,10 @@ fn failures(file: &Path) -> Option<Vec<String>> {
 }
 
 #[test]
+#[ignore = "needs KIJABI_GO_MODULES"]
 fn every_kind_comes_back_whole_in_every_form() {
-    let Some(modules) = std::env::var_os("KIJABI_GO_MODULES").filter(|it| !it.is_empty()) else {
-        eprintln!(
-            "SKIPPED: set KIJABI_GO_MODULES to what `scripts/kubernetes.sh --download` prints"
-        );
-        return;
-    };
+    let modules = std::env::var_os("KIJABI_GO_MODULES")
+        .expect("set KIJABI_GO_MODULES to what `scripts/kubernetes.sh --download` prints");
     let data =
         Path::new(&modules).join(format!("api@{}/testdata", GIT_VERSION.replacen("v1", "v0", 1)));
     let files = entries(&data).filter(|it| it.is_dir()).flat_map(|it| entries(&it));

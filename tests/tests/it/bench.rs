@@ -6,6 +6,7 @@ use std::process::Command;
 use kijabi_tests::process;
 
 #[test]
+#[ignore = "needs etcd, 1 GiB in /dev/shm"]
 fn a_comparison_with_etcd_ends_in_a_table_and_charts() {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().join("bench");

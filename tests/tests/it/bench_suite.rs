@@ -42,6 +42,7 @@ fn figure<'a>(results: &'a Value, section: &str, name: &str) -> &'a Value {
 }
 
 #[test]
+#[ignore = "needs root, etcd 3.4"]
 fn each_section_is_reported_and_a_peer_that_fails_is_named() {
     let directory = tempfile::tempdir().unwrap();
     let (peers, out) = (directory.path().join("peers"), directory.path().join("out"));
@@ -147,6 +148,7 @@ fn a_run_fails_if_the_previous_release_is_faster_or_does_not_start() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_load_that_fails_is_ranked_first_and_the_others_go_on() {
     let out = tempfile::tempdir().unwrap();
     let (program, report) =
@@ -160,6 +162,7 @@ fn a_load_that_fails_is_ranked_first_and_the_others_go_on() {
 }
 
 #[test]
+#[ignore = "needs root, etcd 3.4"]
 fn a_store_of_somebody_else_keeps_its_keys_and_gets_no_others_also_after_ctrl_c() {
     let (member, directory) = (Member::start(Kind::Debians), tempfile::tempdir().unwrap());
     let endpoints = format!("--endpoints={}", member.endpoint());
@@ -191,6 +194,7 @@ fn a_store_of_somebody_else_keeps_its_keys_and_gets_no_others_also_after_ctrl_c(
 }
 
 #[test]
+#[ignore = "needs root, etcd 3.4"]
 fn ctrl_c_leaves_no_process_and_no_data() {
     let directory = tempfile::tempdir().unwrap();
     for (section, processes) in

@@ -90,6 +90,7 @@ async fn operate(kubeconfig: Kubeconfig) {
 }
 
 #[test]
+#[ignore = "needs kubectl"]
 fn an_operator_reconciles_what_the_rules_admit() {
     let (home, limit) = (tempfile::tempdir().unwrap(), Duration::from_secs(120));
     let (home, kubeconfig) = (home.path(), home.path().join("config"));

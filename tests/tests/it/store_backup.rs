@@ -113,6 +113,7 @@ fn users(endpoint: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd 3.4"]
 async fn keys_leases_and_users_go_to_etcd_and_come_back() {
     let member = Member::start(Kind::Ours);
     fill(&mut client(&member).await, 0).await;
@@ -165,6 +166,7 @@ async fn keys_leases_and_users_go_to_etcd_and_come_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd 3.4"]
 async fn a_running_members_folder_is_not_imported() {
     let member = Member::start(Kind::Debians);
     let back = tempfile::tempdir().unwrap();
@@ -182,6 +184,7 @@ fn refused(output: &Output, expected: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd 3.4"]
 async fn a_snapshot_that_is_not_whole_is_refused_with_its_reason() {
     let member = Member::start(Kind::Debians);
     fill(&mut client(&member).await, 0).await;
@@ -260,6 +263,7 @@ fn three_from(file: &Path) -> Peers {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd 3.4"]
 async fn three_members_made_from_one_file_are_one_cluster() {
     let member = Member::start(Kind::Debians);
     fill(&mut client(&member).await, 0).await;
@@ -296,6 +300,7 @@ fn count(dir: &Path) -> usize {
 
 /// Ours is started on the folder that Debian's etcd left, and killed a little later each time.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd 3.4"]
 async fn etcd_is_replaced_by_a_start_on_its_folder_however_often_that_is_cut_off() {
     let debians = Member::start(Kind::Debians);
     fill(&mut client(&debians).await, 0).await;

@@ -29,16 +29,19 @@ fn examples(interpreter: &str, script: &str, package: &str) {
 }
 
 #[test]
+#[ignore = "needs clients"]
 fn pythons_etcd3() {
     examples("python3", "etcd3_examples.py", "python-etcd3-0.12");
 }
 
 #[test]
+#[ignore = "needs clients"]
 fn pythons_aetcd() {
     examples("python3", "aetcd_examples.py", "python-aetcd-1.0");
 }
 
 #[test]
+#[ignore = "needs clients"]
 fn npms_etcd3() {
     examples("node", "etcd3_examples.js", "npm-etcd3-1.1");
 }

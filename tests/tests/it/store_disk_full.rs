@@ -55,6 +55,7 @@ fn endpoint(program: &Program) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_full_disk_stops_the_member_and_loses_nothing_acknowledged() {
     let folder = tempfile::tempdir().expect("make a folder");
     // Room for one file of the log, not for two.

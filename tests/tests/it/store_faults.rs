@@ -89,51 +89,61 @@ async fn survives(file: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn one_member_under_kills_pauses_and_compactions() {
     prove(&plan(1, 1, QUICK_SPAN)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn three_members_under_kills_pauses_partitions_and_compactions() {
     prove(&plan(2, 3, QUICK_SPAN)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_member_returns_while_lookups_are_slow() {
     survives("slow-names.yaml").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn members_with_slow_disks_elect_a_leader() {
     survives("slow-disks.yaml").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn members_work_together_if_one_can_connect_to_the_other() {
     survives("one-way-connections.yaml").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_distant_member_keeps_the_quorum() {
     survives("distant-member.yaml").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_leader_without_a_quorum_lets_the_majority_elect() {
     survives("leader-holds-one-follower.yaml").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_leader_that_hangs_in_a_snapshot_hands_over() {
     survives("hung-snapshot.yaml").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_leader_that_hangs_in_a_sync_hands_over() {
     survives("hung-sync.yaml").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn earlier_clock_drift_does_not_shorten_a_lease() {
     survives("clock-drift.yaml").await;
 }
@@ -155,9 +165,9 @@ fn long_runs(program: ClusterProgram) -> Vec<(String, u64)> {
     chosen
 }
 
-/// The long part: `scripts/prove.sh`.
+/// The long part, in stages of `make prove`.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "minutes to hours: make prove"]
+#[ignore = "minutes to hours: make prove; needs root"]
 async fn many_seeds() {
     let span = Duration::from_secs(setting("KIJABI_PROVE_SECONDS", SPAN.as_secs()));
     let etcd = env::var("KIJABI_PROVE_PROGRAM").is_ok_and(|name| name == "etcd");

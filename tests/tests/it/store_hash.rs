@@ -37,6 +37,7 @@ async fn operate(client: &mut Client, numbers: &mut Numbers, revision: &mut i64)
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd 3.4"]
 async fn hashes_agree_with_etcd_through_deletes_and_compactions() {
     let (ours, theirs) = (Member::start(Kind::Ours), Member::start(Kind::Debians));
     let mut clients = Vec::new();

@@ -55,6 +55,7 @@ const LINES: &[(&str, &[&str])] = &[
 ];
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_member_says_what_it_does_in_etcds_words() {
     let mut member = Member::start_with(
         Kind::Ours,
@@ -105,6 +106,7 @@ fn a_member_says_what_it_does_in_etcds_words() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_costly_request_is_logged_with_its_client_and_without_values() {
     let flags = ["--warning-unary-request-duration=1ns", "--bcrypt-cost=4"];
     let mut member = Member::start_with(Kind::Ours, &flags);
@@ -204,6 +206,7 @@ fn members_say_whom_they_refuse_and_who_refuses_them() {
 /// Members whose certificates are for their own addresses, on a machine that would connect from
 /// others.
 #[test]
+#[ignore = "needs root"]
 fn members_come_from_the_addresses_that_they_advertise() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::new(dir.path());

@@ -138,6 +138,7 @@ impl Pki {
 
 /// The flags that kubeadm starts etcd with; then etcdctl with TLS, the probes, and the log.
 #[test]
+#[ignore = "needs etcd"]
 fn kubeadm_and_etcdctl_find_what_they_expect() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::new(dir.path());
@@ -209,6 +210,7 @@ fn kubeadm_and_etcdctl_find_what_they_expect() {
 
 /// A configuration file and nothing else; the log in two files, in columns.
 #[test]
+#[ignore = "needs etcd"]
 fn a_configuration_file_is_enough() {
     let dir = tempfile::tempdir().unwrap();
     let (client, peer) = (free_port(), free_port());
@@ -248,6 +250,7 @@ fn a_configuration_file_is_enough() {
 
 /// Nothing but `ETCD_*`, as systemd units and containers start etcd.
 #[test]
+#[ignore = "needs etcd"]
 fn the_environment_is_enough() {
     let dir = tempfile::tempdir().unwrap();
     let client = format!("http://127.0.0.1:{}", free_port());

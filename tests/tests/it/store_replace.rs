@@ -58,6 +58,7 @@ fn listed(cluster: &Cluster, asked: usize, name: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn a_member_without_its_disk_is_replaced_by_one_command_under_load() {
     let flags = ["--snapshot-count=500", "--snapshot-catchup-entries=100"];
     let mut cluster = Cluster::start(ClusterProgram::Kijabi, 3, &flags).await;

@@ -41,6 +41,7 @@ async fn together(link: &Link, requests: &[pb::TxnRequest]) -> Result<Vec<TxnAns
 }
 
 #[tokio::test]
+#[ignore = "needs etcd 3.4"]
 async fn each_of_many_transactions_has_its_own_revision_or_its_own_error() {
     const COUNT: usize = 600;
     for kind in [Kind::Ours, Kind::Debians] {

@@ -124,6 +124,7 @@ fn changes(family: Family) -> Vec<Change> {
 }
 
 #[tokio::test]
+#[ignore = "needs nft"]
 async fn the_kernel_ends_up_as_with_iproute2() {
     const INSIDE: &str = "KIJABI_TEST_IN_NAMESPACE";
     const SHOW: &str = r"{ ip -d address; ip -4 route; ip -6 route; ip neigh show nud permanent;
@@ -131,8 +132,8 @@ async fn the_kernel_ends_up_as_with_iproute2() {
     if std::env::var_os(INSIDE).is_none() {
         let mut again = Command::new("unshare");
         again.args(["--net", "--map-root-user"]).arg(std::env::current_exe().unwrap());
-        let done =
-            again.arg("the_kernel_ends_up_as_with_iproute2").env(INSIDE, "1").output().unwrap();
+        again.args(["--ignored", "the_kernel_ends_up_as_with_iproute2"]);
+        let done = again.env(INSIDE, "1").output().unwrap();
         return assert!(String::from_utf8_lossy(&done.stdout).contains(" 1 passed"), "{done:?}");
     }
     sh("ip link set lo up; echo 1 > /proc/sys/net/ipv6/conf/default/addr_gen_mode");

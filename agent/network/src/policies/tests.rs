@@ -188,6 +188,7 @@ fn rules_written_for_coredns_open_the_built_in_dns() {
 }
 
 #[test]
+#[ignore = "needs nft"]
 fn the_kernel_takes_every_transaction() {
     let all = |app: &str, port: Value| {
         let peers = json!([{"podSelector": {}}, {"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.1.0.0/16", "10.1.2.0/24"]}}]);
@@ -232,6 +233,7 @@ fn a_rule_beyond_the_budget_allows_nothing_and_leaves_the_others_in_force() {
 }
 
 #[test]
+#[ignore = "needs nft"]
 fn a_pods_second_address_has_the_same_rules_and_only_blocks_of_its_family() {
     let pod = json!({"metadata": {"namespace": "a"}, "spec": {"nodeName": "here"},
         "status": {"podIP": "172.16.0.2", "podIPs": [{"ip": "172.16.0.2"}, {"ip": "fd00:16::2"}]}});

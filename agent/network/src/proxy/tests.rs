@@ -185,6 +185,7 @@ fn a_health_check_port_passes_from_one_service_to_another() {
 }
 
 #[test]
+#[ignore = "needs nft"]
 fn the_longest_names_fit_into_comments() {
     let mut long = service(&"n".repeat(63), "10.96.0.7", json!({}));
     long.metadata.namespace = Some("s".repeat(63));
@@ -237,6 +238,7 @@ fn services_add_only_elements() {
 }
 
 #[test]
+#[ignore = "needs nft"]
 fn the_kernel_takes_every_transaction_and_keeps_nothing_of_a_removed_service() {
     let sticky = |seconds: u32, endpoints| {
         let mut fields = everything();
@@ -315,6 +317,7 @@ fn nobody_takes_over_another_services_own_address() {
 }
 
 #[test]
+#[ignore = "needs nft"]
 fn each_family_has_its_own_addresses_and_the_kernel_takes_them() {
     let mut fields = everything();
     fields["clusterIPs"] = json!(["10.96.0.7", "FD00:96:0::7"]);

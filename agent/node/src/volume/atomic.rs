@@ -207,6 +207,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn files_and_directories_get_their_owner_group_and_mode() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();

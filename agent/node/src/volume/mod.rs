@@ -466,6 +466,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn an_empty_dir_is_open_to_its_pod_and_made_once() {
         use std::os::unix::fs::MetadataExt as _;
 

@@ -90,6 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn fs_group_is_applied_recursively_without_following_symlinks() {
         let outside = tempfile::tempdir().unwrap();
         let secret = outside.path().join("secret");

@@ -134,6 +134,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_missing_folder_is_as_open_as_its_volume() {
         use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 

@@ -202,7 +202,7 @@ fn chains_get_the_recorded_verdicts_of_go() {
 }
 
 #[test]
-#[ignore = "needs Go; prints go/verdicts.txt"]
+#[ignore = "prints go/verdicts.txt; needs Go"]
 fn more_chains_get_the_verdicts_of_go() {
     let (chains, file) = (chains(5 * RECORDED), tempfile::NamedTempFile::new().unwrap());
     std::fs::write(&file, chains.iter().map(Chain::line).collect::<Vec<_>>().join("\n")).unwrap();

@@ -417,6 +417,7 @@ impl Etcd {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd 3.4"]
 async fn auth_responses_match_etcd() {
     let dir = tempfile::tempdir().unwrap();
     let (_etcd, client) = Etcd::start(dir.path()).await;

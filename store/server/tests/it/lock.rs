@@ -219,6 +219,7 @@ async fn only_the_current_leader_can_proclaim_or_resign() {
 
 /// etcdctl implements locks and elections on the client side, with the same keys as the services.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn etcdctl_locks_and_elections_interoperate_with_the_services() {
     let clients = Clients::start().await;
     clients.grant(1, 600).await;

@@ -30,6 +30,7 @@ fn setting(printed: &str, name: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd 3.4"]
 async fn etcdctl_adds_starts_promotes_updates_and_removes_a_member() {
     let mut cluster = Cluster::start(1).await;
     let endpoints = cluster.member(0).client_urls();
@@ -81,6 +82,7 @@ async fn etcdctl_adds_starts_promotes_updates_and_removes_a_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd 3.4"]
 async fn etcdctl_queries_all_members_and_moves_the_leader() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;

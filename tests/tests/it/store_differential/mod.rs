@@ -27,12 +27,13 @@ const CASES_MIN: usize = 600;
 const CASE_LIMIT: Duration = Duration::from_secs(120);
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd 3.4"]
 async fn our_member_answers_as_debians_etcd_does() {
     compare().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd 3.7 in KIJABI_TEST_ETCD: make test-third-party"]
+#[ignore = "needs etcd 3.7"]
 async fn our_member_answers_as_etcd_3_7_does() {
     assert!(other_etcd().is_some(), "KIJABI_TEST_ETCD is not set");
     compare().await;

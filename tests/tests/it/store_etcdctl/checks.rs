@@ -12,6 +12,7 @@ use super::{etcdctl, printed};
 
 /// `check perf` takes a minute whatever it finds; `check datascale` runs beside it.
 #[test]
+#[ignore = "needs etcd 3.4"]
 fn etcdctl_checks_what_a_member_bears() {
     let (member, large) = (Member::start(Kind::Ours), Member::start(Kind::Ours));
     let arguments = ["check", "perf", "--load=s", "--auto-compact", "--auto-defrag"];
@@ -36,6 +37,7 @@ fn etcdctl_checks_what_a_member_bears() {
 }
 
 #[test]
+#[ignore = "needs etcd 3.4"]
 fn etcdctl_runs_a_command_for_each_event() {
     let member = Member::start(Kind::Ours);
     let script =
@@ -59,6 +61,7 @@ fn etcdctl_runs_a_command_for_each_event() {
 }
 
 #[test]
+#[ignore = "needs etcd 3.4"]
 fn etcdctl_asks_for_a_watchs_progress() {
     let member = Member::start(Kind::Ours);
     let out = member.folder().join("watch");

@@ -44,6 +44,7 @@ fn commands() -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs etcd 3.4"]
 fn every_command_of_etcdctl_is_tried() {
     let commands = commands();
     assert!(commands.len() > 40, "{commands:?}");

@@ -54,6 +54,7 @@ async fn until_fresh(cache: &WatchCache, revision: Revision) {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_broken_connection_is_made_up_for_without_the_watchers_noticing() {
     let etcd = Etcd::start().await;
     let gate = Gate::start(etcd.endpoint()).await;
@@ -72,6 +73,7 @@ async fn a_broken_connection_is_made_up_for_without_the_watchers_noticing() {
 
 /// Whether the store can be asked for progress is found out after the caches have started.
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_quiet_cache_learns_of_revisions_elsewhere_once_the_store_can_be_asked() {
     let etcd = Etcd::start().await;
     let (client, shutdown) = (etcd.client(), Shutdown::new());
@@ -91,6 +93,7 @@ async fn a_quiet_cache_learns_of_revisions_elsewhere_once_the_store_can_be_asked
 
 /// CACHE-1: the missed events are lost, so every watch must end.
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_gap_that_is_compacted_away_fills_the_cache_anew_and_ends_its_watchers() {
     let etcd = Etcd::start().await;
     let gate = Gate::start(etcd.endpoint()).await;
@@ -126,6 +129,7 @@ async fn a_cache_that_cannot_fill_says_so() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_watch_of_what_is_no_longer_served_ends() {
     let etcd = Etcd::start().await;
     let shutdown = Shutdown::new();
@@ -140,6 +144,7 @@ async fn a_watch_of_what_is_no_longer_served_ends() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn an_on_demand_cache_is_dormant_until_watched_and_when_idle() {
     let etcd = Etcd::start().await;
     let (client, shutdown) = (etcd.client(), Shutdown::new());

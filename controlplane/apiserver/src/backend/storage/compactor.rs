@@ -108,6 +108,7 @@ mod tests {
     use crate::testing::Etcd;
 
     #[tokio::test]
+    #[ignore = "needs etcd"]
     async fn two_servers_share_the_work_and_compact_what_was_noted_before() {
         let etcd = Etcd::start().await;
         let client = etcd.client();

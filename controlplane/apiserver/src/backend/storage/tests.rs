@@ -27,6 +27,7 @@ fn done(outcome: Cas) -> Revision {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn compare_and_swap_succeeds_once_and_returns_the_conflicting_value() {
     let etcd = Etcd::start().await;
     let client = etcd.client();
@@ -48,6 +49,7 @@ async fn compare_and_swap_succeeds_once_and_returns_the_conflicting_value() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn pages_are_read_at_one_revision() {
     let etcd = Etcd::start().await;
     let client = etcd.client();
@@ -69,6 +71,7 @@ async fn pages_are_read_at_one_revision() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_range_of_large_objects_is_read_in_answers_of_bounded_size() {
     let etcd = Etcd::start().await;
     let client = etcd.client();
@@ -104,6 +107,7 @@ async fn a_range_of_large_objects_is_read_in_answers_of_bounded_size() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_feed_tells_each_change_in_order() {
     let etcd = Etcd::start().await;
     let client = etcd.client();
@@ -126,6 +130,7 @@ async fn a_feed_tells_each_change_in_order() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_feed_from_a_compacted_revision_says_so() {
     let etcd = Etcd::start().await;
     let client = etcd.client();
@@ -138,6 +143,7 @@ async fn a_feed_from_a_compacted_revision_says_so() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn objects_share_a_lease_and_expire_with_it() {
     let etcd = Etcd::start().await;
     let client = etcd.client();
@@ -165,6 +171,7 @@ async fn a_store_that_is_not_there_is_unavailable_and_bad_addresses_are_refused(
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_dead_endpoint_beside_a_living_one_costs_no_request() {
     let etcd = Etcd::start().await;
     let endpoints = [kijabi_test_ports::free_url(), etcd.endpoint().to_owned()];
@@ -221,6 +228,7 @@ async fn lossy_proxy(to: String, line: watch::Receiver<Line>) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_write_whose_answer_is_lost_is_not_sent_again() {
     let etcd = Etcd::start().await;
     let (line, heard) = watch::channel(Line::Open);

@@ -43,6 +43,7 @@ fn cluster_ip() -> Value {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn each_service_gets_an_address_of_its_own_until_none_is_left() {
     let setup = setup("10.0.0.0/29", (30_000, 30_010)).await;
     let mut all = BTreeSet::new();
@@ -59,6 +60,7 @@ async fn each_service_gets_an_address_of_its_own_until_none_is_left() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn refusals_are_kubernetes_field_errors() {
     let setup = setup("10.0.0.0/24", (30_000, 30_010)).await;
     let at = |ip: &str| json!({"type": "ClusterIP", "clusterIP": ip, "clusterIPs": [ip]});
@@ -91,6 +93,7 @@ async fn refusals_are_kubernetes_field_errors() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn one_port_may_serve_two_protocols_of_one_service() {
     let setup = setup("10.0.0.0/24", (30_000, 30_010)).await;
     let both = json!({"type": "NodePort", "ports": [
@@ -105,6 +108,7 @@ async fn one_port_may_serve_two_protocols_of_one_service() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn unused_cluster_ips_and_node_ports_are_released() {
     let setup = setup("10.0.0.0/24", (30_000, 30_010)).await;
     let node_port = json!({"type": "NodePort", "ports": [{"port": 80}]});
@@ -125,6 +129,7 @@ async fn unused_cluster_ips_and_node_ports_are_released() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn the_repair_frees_orphans_and_claims_what_is_held() {
     let setup = setup("10.0.0.0/24", (30_000, 30_010)).await;
     setup.create("gone", cluster_ip()).await.unwrap();

@@ -88,6 +88,7 @@ mod tests {
     use crate::testing::Etcd;
 
     #[tokio::test]
+    #[ignore = "needs etcd"]
     async fn a_server_is_listed_until_it_leaves_or_falls_silent() {
         let etcd = Etcd::start().await;
         let client = etcd.client();

@@ -52,6 +52,7 @@ fn options(kind: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn plugins_see_the_request_as_it_was_made() {
     let recorder = Recorder::default();
     let api = Api::with(vec![Box::new(recorder.clone())]).await;
@@ -78,6 +79,7 @@ async fn plugins_see_the_request_as_it_was_made() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn plugins_see_what_a_subresource_takes() {
     let recorder = Recorder::default();
     let api = Api::with(vec![Box::new(recorder.clone())]).await;

@@ -20,6 +20,7 @@ fn managers(object: &Value) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn appliers_share_an_object_and_conflict_over_a_field() {
     let api = Api::start().await;
     let made = apply(&api, "fieldManager=m1", json!({"a": "1", "b": "1"})).await;
@@ -38,6 +39,7 @@ async fn appliers_share_an_object_and_conflict_over_a_field() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn other_writes_are_tracked_by_the_user_agent() {
     let api = Api::start().await;
     apply(&api, "fieldManager=m1", json!({"a": "1"})).await;
@@ -52,6 +54,7 @@ async fn other_writes_are_tracked_by_the_user_agent() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn an_apply_needs_a_manager_and_a_type() {
     let api = Api::start().await;
     apply(&api, "", json!({})).await.expect(422, "PatchOptions.meta.k8s.io \"\" is invalid: fieldManager: Required value: is required for apply patch");

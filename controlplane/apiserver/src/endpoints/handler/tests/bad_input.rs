@@ -16,6 +16,7 @@ async fn refuses(api: &Api, rows: &[BadBody<'_>]) {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_body_is_bounded_in_depth_and_size() {
     let api = Api::start().await;
     let long = "a".repeat(3 << 20);
@@ -51,6 +52,7 @@ async fn a_body_is_bounded_in_depth_and_size() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn each_bad_body_has_its_own_answer() {
     let api = Api::start().await;
     let rows: &[BadBody<'_>] = &[
@@ -124,6 +126,7 @@ async fn each_bad_body_has_its_own_answer() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_deployment_without_a_selector_is_refused_with_causes() {
     let api = Api::start().await;
     let answer = api.post(DEPLOYMENTS, json!({"metadata": {"name": "d"}, "spec": {}})).await;
@@ -133,6 +136,7 @@ async fn a_deployment_without_a_selector_is_refused_with_causes() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn unknown_fields_follow_the_field_validation_parameter() {
     let api = Api::start().await;
     let body = |name: &str| json!({"metadata": {"name": name}, "dat": {}});
@@ -146,6 +150,7 @@ async fn unknown_fields_follow_the_field_validation_parameter() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn paths_that_are_not_there_and_methods_they_do_not_have() {
     let api = Api::start().await;
     let unknown = "the server could not find the requested resource";
@@ -168,6 +173,7 @@ async fn paths_that_are_not_there_and_methods_they_do_not_have() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn the_largest_generation_does_not_overflow() {
     let api = Api::start().await;
     let metadata = json!({"name": "a", "generation": i64::MAX, "finalizers": ["example.com/f"]});

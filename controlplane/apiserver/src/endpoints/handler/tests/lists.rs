@@ -3,6 +3,7 @@
 use super::*;
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_list_sees_every_write_that_was_acknowledged() {
     let api = Api::start().await;
     for n in 0..20 {
@@ -18,6 +19,7 @@ async fn a_list_sees_every_write_that_was_acknowledged() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn label_and_field_selectors_filter_lists() {
     let api = Api::start().await;
     for (name, label) in [("a", "x"), ("b", "y"), ("c", "x")] {
@@ -45,6 +47,7 @@ async fn label_and_field_selectors_filter_lists() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn pages_are_of_one_version_whatever_happens_meanwhile() {
     let api = Api::start().await;
     for name in ["a", "b", "c", "d", "e"] {
@@ -69,6 +72,7 @@ async fn pages_are_of_one_version_whatever_happens_meanwhile() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_version_may_be_exact_a_minimum_or_too_large() {
     let api = Api::start().await;
     let first = api.config_map("a", json!({})).await;
@@ -90,6 +94,7 @@ async fn a_version_may_be_exact_a_minimum_or_too_large() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_table_has_columns_and_rows_with_metadata() {
     let api = Api::start().await;
     api.config_map("a", json!({"l": "x"})).await;
@@ -112,6 +117,7 @@ async fn a_table_has_columns_and_rows_with_metadata() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_page_whose_version_is_compacted_may_go_on_inconsistently() {
     let api = Api::start().await;
     for name in ["a", "b", "c", "d"] {

@@ -5,6 +5,7 @@ use serde_json::json;
 use super::*;
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn an_object_is_created_read_changed_and_deleted() {
     let api = Api::start().await;
     let made = api.post(CONFIG_MAPS, json!({"metadata": {"name": "a"}, "data": {"k": "v"}})).await;
@@ -40,6 +41,7 @@ async fn an_object_is_created_read_changed_and_deleted() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn refusals_say_what_kubernetes_says() {
     let api = Api::start().await;
     api.config_map("a", json!({})).await;
@@ -92,6 +94,7 @@ async fn refusals_say_what_kubernetes_says() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_dry_run_stores_nothing() {
     let api = Api::start().await;
     let made =
@@ -111,6 +114,7 @@ async fn a_dry_run_stores_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn generated_names_differ() {
     let api = Api::start().await;
     let make = async || {
@@ -122,6 +126,7 @@ async fn generated_names_differ() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn finalizers_keep_an_object_until_the_last_is_removed() {
     let api = Api::start().await;
     let finalizers = json!({"metadata": {"name": "fin", "finalizers": ["example.com/x"]}});
@@ -139,6 +144,7 @@ async fn finalizers_keep_an_object_until_the_last_is_removed() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_deletion_checks_its_preconditions_and_its_policy() {
     let api = Api::start().await;
     let version = api.config_map("a", json!({})).await;
@@ -159,6 +165,7 @@ async fn a_deletion_checks_its_preconditions_and_its_policy() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_collection_is_deleted_by_selector() {
     let api = Api::start().await;
     for (name, label) in [("a", "x"), ("b", "y"), ("c", "x")] {
@@ -170,6 +177,7 @@ async fn a_collection_is_deleted_by_selector() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn status_and_scale_change_only_their_part() {
     let api = Api::start().await;
     let template = json!({"metadata": {"labels": {"app": "w"}},
@@ -209,6 +217,7 @@ async fn status_and_scale_change_only_their_part() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn writers_that_race_lose_nothing() {
     let api = Arc::new(Api::start().await);
     api.config_map("a", json!({})).await;
@@ -230,6 +239,7 @@ async fn writers_that_race_lose_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_namespace_goes_when_its_finalizer_does() {
     let api = Api::start().await;
     let namespaces = "/api/v1/namespaces";
@@ -256,6 +266,7 @@ async fn a_namespace_goes_when_its_finalizer_does() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn an_event_is_one_object_in_two_groups() {
     let api = Api::start().await;
     let event = json!({
@@ -278,6 +289,7 @@ async fn an_event_is_one_object_in_two_groups() {
 
 /// A controller that saw the object as absent would recreate it.
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn an_object_that_cannot_be_read_is_an_error_and_never_gone() {
     let api = Api::start().await;
     let first = api.config_map("a", json!({})).await;

@@ -6,6 +6,7 @@ use serde_json::json;
 use super::{Api, CONFIG_MAPS, JSON, MERGE, PODS};
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn an_empty_dry_run_is_refused_by_every_verb() {
     let api = Api::start().await;
     let version = api.config_map("kept", json!({})).await;
@@ -26,6 +27,7 @@ async fn an_empty_dry_run_is_refused_by_every_verb() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_job_is_deleted_without_its_pods_unless_a_policy_says_otherwise() {
     let api = Api::start().await;
     let jobs = "/apis/batch/v1/namespaces/g/jobs";
@@ -42,6 +44,7 @@ async fn a_job_is_deleted_without_its_pods_unless_a_policy_says_otherwise() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn huge_periods_give_times_that_clients_can_read() {
     let api = Api::start().await;
     let spec = json!({"nodeName": "n", "containers": [{"name": "c", "image": "i"}]});
@@ -60,6 +63,7 @@ async fn huge_periods_give_times_that_clients_can_read() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_version_on_a_new_object_is_refused_last() {
     let api = Api::start().await;
     for (name, version, query, code) in [
@@ -74,6 +78,7 @@ async fn a_version_on_a_new_object_is_refused_last() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_storage_class_is_selected_and_deleted_as_in_kubernetes() {
     let api = Api::start().await;
     let classes = "/apis/storage.k8s.io/v1/storageclasses";

@@ -13,6 +13,7 @@ fn binding(name: &str) -> Value {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_pod_is_bound_once() {
     let api = Api::start().await;
     pod(&api, "p").await;
@@ -36,6 +37,7 @@ async fn a_pod_is_bound_once() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn the_grace_period_is_defaulted_shortened_and_forced_to_zero() {
     let api = Api::start().await;
     for name in ["p", "free"] {
@@ -64,6 +66,7 @@ async fn the_grace_period_is_defaulted_shortened_and_forced_to_zero() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn an_eviction_deletes() {
     let api = Api::start().await;
     pod(&api, "p").await;
@@ -108,6 +111,7 @@ async fn budget(api: &Api, name: &str, status: Value) {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn evictions_respect_the_disruption_budget() {
     let api = Api::start().await;
     for (name, ready) in [("a", "True"), ("b", "True"), ("c", "True"), ("sick", "False")] {

@@ -3,6 +3,7 @@
 use super::*;
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_watch_sends_existing_objects_and_then_changes_in_order() {
     let api = Api::start().await;
     api.config_map("a", json!({})).await;
@@ -22,6 +23,7 @@ async fn a_watch_sends_existing_objects_and_then_changes_in_order() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_watch_from_a_version_tells_what_came_after_it() {
     let api = Api::start().await;
     let first = api.config_map("a", json!({})).await;
@@ -33,6 +35,7 @@ async fn a_watch_from_a_version_tells_what_came_after_it() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_watch_of_one_name_by_its_old_path_tells_of_that_one_alone() {
     let api = Api::start().await;
     api.config_map("a", json!({})).await;
@@ -46,6 +49,7 @@ async fn a_watch_of_one_name_by_its_old_path_tells_of_that_one_alone() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn leaving_the_selection_is_a_deletion() {
     let api = Api::start().await;
     api.config_map("a", json!({"l": "x"})).await;
@@ -63,6 +67,7 @@ async fn leaving_the_selection_is_a_deletion() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_watch_list_sends_the_initial_events_end_bookmark() {
     let api = Api::start().await;
     let version = api.config_map("a", json!({})).await;
@@ -82,6 +87,7 @@ async fn a_watch_list_sends_the_initial_events_end_bookmark() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_watch_ends_at_its_time_with_a_bookmark_before() {
     let api = Api::start().await;
     let target = format!(
@@ -94,6 +100,7 @@ async fn a_watch_ends_at_its_time_with_a_bookmark_before() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_version_that_is_no_longer_known_is_an_error_event() {
     let api = Api::start().await;
     let most = crate::base::limits::CACHE_WINDOW_EVENTS_MAX;
@@ -129,6 +136,7 @@ async fn a_version_that_is_no_longer_known_is_an_error_event() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_watch_may_be_a_table() {
     let api = Api::start().await;
     api.config_map("a", json!({})).await;
@@ -147,6 +155,7 @@ async fn a_watch_may_be_a_table() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_watch_goes_on_over_a_restart_of_the_store() {
     let mut api = Api::start().await;
     api.config_map("a", json!({})).await;
@@ -160,6 +169,7 @@ async fn a_watch_goes_on_over_a_restart_of_the_store() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn every_watcher_sees_the_same_order() {
     let api = Api::start().await;
     let target = format!("{CONFIG_MAPS}?watch=1&resourceVersion=1");
@@ -184,6 +194,7 @@ async fn every_watcher_sees_the_same_order() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_user_with_its_share_of_watches_is_refused_until_one_ends() {
     let (api, target) = (Api::start().await, format!("{CONFIG_MAPS}?watch=1"));
     let open = api.watch(&target).await;
