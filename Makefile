@@ -17,20 +17,20 @@ dist: ## a static program as .deb, .tar.gz and container images, in dist/ (KIJAB
 	@scripts/dist.sh
 	@scripts/cluster-image.sh
 
-release-check: dist ## tests those files, and compares them with the last release: hours (STAGES="demo upgrade")
-	@scripts/release-check.sh $(STAGES)
+release-check: ## builds and tests those files, and compares them with the last release: hours (STAGES="demo upgrade")
+	@scripts/stages.sh release --complete $(STAGES)
 
-check: lint ## lint, and the tests that need no root
-	@scripts/check.sh
+check: ## lint, and the tests that need no root
+	@scripts/stages.sh check --complete $(STAGES)
 
 test: ## install what is missing, run unit tests, simulations and a few clusters
 	@scripts/test.sh
 
 test-all: ## the same with all end-to-end and cluster tests that can run here: an hour
-	@scripts/test.sh full
+	@scripts/stages.sh tests $(STAGES)
 
 test-third-party: ## the tests beside programs that Debian lacks; one whose input is missing is skipped by name
-	@scripts/third-party-tests.sh
+	@scripts/stages.sh third-party $(STAGES)
 
 test-dist: dist ## the demo from the .deb, from the archive and from `cargo install`
 	@source scripts/env.sh && export KIJABI_DIST="$$PWD/dist" KIJABI_CARGO_ROOT="$$CARGO_TARGET_DIR/installed" && \
@@ -40,8 +40,8 @@ test-vm: ## what needs Debian's kernel and systemd (cgroup v2, AppArmor, NFS, SC
 	@scripts/install.sh build
 	@source scripts/env.sh && cargo build --release --locked -p kijabi && scripts/vm-tests.sh
 
-prove: ## the store under faults, the model of a cluster's life, and all other long runs: hours
-	@scripts/prove.sh
+prove: ## the store under faults, the model of a cluster's life, and all other long runs: hours (STAGES=--list)
+	@scripts/stages.sh prove --complete $(STAGES)
 
 fuzz: ## the parsers under libFuzzer, five minutes each (FUZZ="60 cel yaml" narrows it)
 	@scripts/fuzz.sh $(FUZZ)

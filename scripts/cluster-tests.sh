@@ -57,7 +57,7 @@ run() {
     for argument in "$@"; do
         [[ $argument =~ ^(--(durations|tb|color).*|-r.*|-[qvsx]+|[0-9]+)$ ]] || extent=partial
     done
-    export KIJABI_RESULTS="$folder/.results-$$"
+    export KIJABI_RESULTS=${KIJABI_RESULTS:-$folder/.results-$$}
     : >"$KIJABI_RESULTS"
     # pytest exits with 5 if it selected no test, which may be so in one of the two passes.
     pass() {
@@ -67,7 +67,9 @@ run() {
     # The tests mostly wait, but all share the lab's two nodes.
     pass --serial=no -n "${KIJABI_JOBS:-$(($(cores) < 4 ? 3 * $(cores) : 12))}" --dist loadfile "$@"
     pass --serial=only "$@"
-    if [ -r "$listing" ]; then
+    if [ -n "${KIJABI_STAGE:-}" ]; then
+        : # A stage of its own counts the conformance tests of all parts.
+    elif [ -r "$listing" ]; then
         python3 -m harness.report "$KIJABI_RESULTS" "$listing" "$extent" || failed=1
     else
         echo "SKIPPED the count of conformance behaviours: set KIJABI_CONFORMANCE to Kubernetes' conformance.yaml"

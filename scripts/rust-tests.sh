@@ -1,53 +1,90 @@
 #!/usr/bin/env bash
-# Runs the Rust tests of all crates in one pool of workers: `rust-tests.sh SCOPE SIZE`, after env.sh.
-# SCOPE is what the machine allows: `all`, `unprivileged` (no containers, mounts or network namespaces), or
-# `crates` (no end-to-end tests either). SIZE is `full` or `short`.
+# Runs Rust tests of all crates in one pool of workers: `rust-tests.sh SELECTION`, after env.sh. SELECTION is
+# `crates` (no end-to-end tests), `main` (a few of those, too), `rest` (the others), `long` or `etcd-3.7`.
+# A test that `cargo test` ignores gives the reason: "needs A, B" runs if the machine has A and B, and any
+# other reason, which may end in "; needs A, B", makes it a long test.
 # Each batch adds a line to the file KIJABI_COUNTS: how many tests passed, failed and were left out.
 set -euo pipefail
+shopt -s extglob
 cd "$(dirname "$0")/.."
+source scripts/host.sh
 source scripts/resources.sh
-scope=$1 size=$2 cores=$(cores)
+selection=$1 cores=$(cores)
+[[ $selection == @(crates|main|rest|long|etcd-3.7) ]] || { echo "no selection $selection" >&2; exit 2; }
 # tests/ports has blocks of ports for 16 processes.
 ((cores <= 8)) || cores=8
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 export KIJABI_COUNTS=${KIJABI_COUNTS:-$work/counts}
 
-# The patterns below match the beginning of `DIRECTORY/PROGRAM TEST`.
-end_to_end='tests/it'
-in_short='tests/it (store_clients|store_failover|tour::three_masters)'
-privileged='agent/node/kijabi_agent .*volume::'
-privileged+='|tests/it bench_suite::'
-privileged+='|tests/it store_(disk_full|faults|lines::members_come_from)'
-# etcd's log does not fit into the 64 MiB that containers have there by default.
-(($(df --block-size=1M --output=avail /dev/shm | tail -n 1) >= 1024)) || privileged+='|tests/it bench::a_comparison'
-# These load their rules into a network namespace.
-unshare --map-root-user --net nft list ruleset >/dev/null 2>&1 ||
-    privileged+='|agent/network/.*(the_kernel_|a_pods_second_address_has|the_longest_names_fit)'
-of_etcd_3_4='store/server/(auth differential|it membership_etcdctl)'
-of_etcd_3_4+='|tests/it (bench_suite|store_(backup|differential|etcdctl|hash|proxy|txns))'
-has_etcd_3_4=false
-if [[ $(etcd --version) == *"Version: 3.4."* || ${KIJABI_TEST_ALL:-} == 1 ]]; then
-    has_etcd_3_4=true
-else
-    echo "The comparisons with etcd 3.4 are left out: this machine has another version."
-fi
+# With KIJABI_TEST_ALL=1, a test runs and fails without what Debian can provide.
+has() {
+    case $1 in
+        "etcd 3.7") [[ -n ${KIJABI_TEST_ETCD:-} && -n ${KIJABI_TEST_ETCDCTL:-} ]] ;;
+        KIJABI_GO_MODULES) [ -n "${KIJABI_GO_MODULES:-}" ] ;;
+        Go) command -v go ;;
+        root) is_demanded || [[ $EUID -eq 0 && -z $(container_obstacle) ]] ;;
+        etcd) is_demanded || { command -v etcd && command -v etcdctl; } ;;
+        "etcd 3.4") is_demanded || { has etcd && [[ $(etcd --version) == *"Version: 3.4."* ]]; } ;;
+        clients) is_demanded || { command -v node && [ -d "${KIJABI_CLIENTS:-$HOME/.cache/kijabi/clients}/npm-etcd3-1.1" ]; } ;;
+        kubectl) is_demanded || command -v kubectl ;;
+        # And iproute2, in a network namespace of the test's own.
+        nft) is_demanded || { unshare --map-root-user --net nft list ruleset && command -v ip; } ;;
+        "1 GiB in /dev/shm") is_demanded || (($(df --block-size=1M --output=avail /dev/shm | tail -n 1) >= 1024)) ;;
+        *) return 2 ;;
+    esac >/dev/null 2>&1
+}
+is_demanded() { [ "${KIJABI_TEST_ALL:-}" = 1 ]; }
 
-is_left_out() {
-    [[ $size == short && $1 =~ ^($end_to_end) && ! $1 =~ ^($in_short) ]] ||
-        [[ $scope == crates && $1 =~ ^($end_to_end) ]] ||
-        [[ $scope != all && $1 =~ ^($privileged) ]] ||
-        [[ $has_etcd_3_4 == false && $1 =~ ^($of_etcd_3_4) ]]
+# Its arguments are `DIRECTORY/PROGRAM TEST`, and the reason for which it is ignored.
+is_selected() {
+    local is_long=false
+    [[ -z $2 || $2 == needs\ * ]] || is_long=true
+    case $selection,$is_long,$1 in
+        # It has stages of its own.
+        *,"tests/it store_faults::many_seeds") false ;;
+        etcd-3.7,*) [[ $2 == *"etcd 3.7"* ]] ;;
+        long,*) $is_long ;;
+        *,true,*) false ;;
+        *,"tests/it "@(store_clients|store_failover|tour::three_masters)*) [ "$selection" = main ] ;;
+        *,"tests/it "*) [ "$selection" = rest ] ;;
+        *) [ "$selection" != rest ] ;;
+    esac
+}
+
+declare -A probed lacking
+can_run() {
+    local needs need
+    [[ $2 == *"needs "* ]] || return 0
+    IFS=, read -ra needs <<<"${2#*needs }"
+    for need in "${needs[@]# }"; do
+        [ -n "${probed[$need]:-}" ] || { probed[$need]=0 && has "$need"; } || probed[$need]=$?
+        case ${probed[$need]} in
+            0) ;;
+            2) echo "$1 needs '$need', which $0 does not know" >&2; exit 1 ;;
+            *) lacking[$need]=$((${lacking[$need]:-0} + 1)); return 1 ;;
+        esac
+    done
 }
 
 # Writes the jobs of one test program. A job is a file of batches that run in turn, and the jobs start
 # in the order of their names, the long ones first. A batch is one process: `NAME PROGRAM TEST...`.
 plan() {
-    local name=$1 program=$2 test ignored all job small=()
-    ignored=$("$programs/$program" --list --ignored)
+    local name=$1 program=$2 test reason ignored all job small=()
+    local -A reasons=()
+    ignored=$("$programs/$program" --list --ignored | sed -n 's/: test$//p')
+    # libtest prints the reasons only in a run.
+    if [ -n "$ignored" ]; then
+        # shellcheck disable=SC2086 # each test is an argument
+        while read -r test reason; do reasons[$test]=${reason:-no reason}; done \
+            < <("$programs/$program" --exact $ignored | sed -nE 's/^test (\S+) .*\.\.\. ignored,?/\1/p')
+    fi
     all=$("$programs/$program" --list | sed -n 's/: test$//p')
     for test in $all; do
-        if [[ $'\n'$ignored == *$'\n'"$test: test"* ]] || is_left_out "$name $test"; then
+        if ! is_selected "$name $test" "${reasons[$test]:-}"; then
+            [ "$selection" != main ] || echo 0 0 1 >>"$KIJABI_COUNTS"
+            continue
+        elif ! can_run "$name $test" "${reasons[$test]:-}"; then
             echo 0 0 1 >>"$KIJABI_COUNTS"
             continue
         fi
@@ -73,8 +110,8 @@ run_job() {
         count=$(wc -w <<<"$tests") began=$SECONDS code=0
         # libtest has no time limit. In the foreground, Ctrl-C still reaches the test's servers.
         # shellcheck disable=SC2086 # each test is an argument
-        timeout --foreground --verbose 30m env -C "${name%/*}" "$programs/$program" --test-threads=1 --exact $tests \
-            >"$1.log" 2>&1 </dev/null || code=$?
+        timeout --foreground --verbose 30m env -C "${name%/*}" "$programs/$program" --test-threads=1 \
+            --include-ignored --exact $tests >"$1.log" 2>&1 </dev/null || code=$?
         passed=$(sed -n 's/^test result: [A-Za-z]*\. \([0-9]*\) passed.*/\1/p' "$1.log" | tail -n 1)
         # A program that crashes after its report has failed, too.
         ((code == 0 || passed < count)) || passed=0
@@ -99,7 +136,11 @@ while read -r program directory; do
     plan "$(realpath --relative-to=. "$directory")/${program%-*}" "$program"
 done <"$work/programs"
 
-# Most tests wait for much of their time.
+for need in "${!lacking[@]}"; do echo "LEFT OUT for lack of $need: ${lacking[$need]} tests"; done
+compgen -G "$work/pool-*" >/dev/null || exit 0
+
+# Most tests wait for much of their time. The long ones load the machine.
+[ "$selection" = long ] && workers=1 || workers=$((cores * 3 / 2))
 # shellcheck disable=SC2016 # the inner shell expands it
-printf '%s\0' "$work"/pool-* | xargs -0 -n 1 -P $((cores * 3 / 2)) bash -c 'run_job "$0"'
+printf '%s\0' "$work"/pool-* | xargs -0 -n 1 -P "$workers" bash -c 'run_job "$0"'
 awk '$2 { exit 1 }' "$KIJABI_COUNTS"

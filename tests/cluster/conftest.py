@@ -70,3 +70,11 @@ def pytest_runtest_makereport(item, call):
         with open(path, "a") as results:
             results.write(json.dumps({"names": names, "passed": report.passed}) + "\n")
     return report
+
+
+def pytest_runtest_logreport(report):
+    """Adds to the counts of scripts/test.sh and of the stages: passed, failed, left out."""
+    path = os.environ.get("KIJABI_COUNTS")
+    if path and "PYTEST_XDIST_WORKER" not in os.environ and (report.when == "call" or not report.passed):
+        with open(path, "a") as counts:
+            counts.write(f"{report.passed:d} {report.failed:d} {report.skipped:d}\n")

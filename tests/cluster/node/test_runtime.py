@@ -18,6 +18,8 @@ def node():
     with pytest.MonkeyPatch.context() as patch:
         if folder := subprocess.check_output(lab.ROOT / "scripts/runtime.sh", text=True).strip():
             patch.setenv("PATH", folder, prepend=os.pathsep)
+        elif os.environ.get("KIJABI_RUNTIME_SUITE") == "none":
+            pytest.skip("needs containerd 2, and KIJABI_RUNTIME_SUITE is none")
         with private_node() as node:
             yield node
 

@@ -1,4 +1,4 @@
-"""Tests of the files of `make dist`, which scripts/release-check.sh runs."""
+"""Tests of the files of `make dist`, which `make release-check` runs."""
 
 import os
 from pathlib import Path

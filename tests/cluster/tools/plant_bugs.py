@@ -6,7 +6,6 @@ import re
 import shutil
 import subprocess
 import sys
-import tempfile
 import tomllib
 from pathlib import Path
 from typing import Any
@@ -33,12 +32,30 @@ def planted(bugs: Bugs = BUGS) -> dict[str, str]:
     return files
 
 
-def build(directory: Path, control: bool) -> Path:
-    """With a target directory of its own, so that no other build can pick up a bug."""
+def copy_with_bugs(source: Path) -> None:
+    """Writes only what has changed, because cargo goes by the files' times."""
+    changed = planted(BUGS | CONTROL_BUGS)
+    wanted = set()
+    for directory, children, names in os.walk(ROOT):
+        children[:] = [it for it in children if it not in (".git", "target", "dist", "__pycache__")]
+        for original in (Path(directory, name) for name in names):
+            name = str(original.relative_to(ROOT))
+            content = changed[name].encode() if name in changed else original.read_bytes()
+            wanted.add(copy := source / name)
+            if not copy.is_file() or copy.read_bytes() != content:
+                copy.parent.mkdir(parents=True, exist_ok=True)
+                copy.write_bytes(content)
+            shutil.copymode(original, copy)
+    for path in list(source.rglob("*")):
+        if path.is_file() and path not in wanted:
+            path.unlink()
+
+
+def build(control: bool) -> Path:
+    """With a target directory of its own, so that no other build can pick up a bug. Both simulations share it."""
+    directory = Path(os.environ.get("CARGO_TARGET_DIR") or Path.home() / ".cache/kijabi/target", "planted")
     source, target = directory / "source", directory / "target"
-    shutil.copytree(ROOT, source, symlinks=True, ignore=shutil.ignore_patterns(".git", "target"))
-    for name, text in planted(CONTROL_BUGS if control else BUGS).items():
-        (source / name).write_text(text)
+    copy_with_bugs(source)
     environment = os.environ | {"CARGO_TARGET_DIR": str(target)}
     subprocess.run([source / "scripts/simulate.sh", *["control"] * control, "0"], env=environment, check=True)
     return target / "quick" / ("kijabi-control-simulation" if control else "kijabi-simulation")
@@ -73,18 +90,18 @@ def main() -> None:
     parser.add_argument("--seeds", default="0..1000", help="default: %(default)s")
     parser.add_argument("--program", type=Path, help="a simulation that was built with the bugs")
     parser.add_argument("--control", action="store_true", help="the control plane's instead of the store's")
+    parser.add_argument("--build-only", action="store_true", help="look for none")
     arguments = parser.parse_args()
     bugs = CONTROL_BUGS if arguments.control else BUGS
     if unknown := set(arguments.bugs) - set(bugs):
         parser.error(f"no such bug: {', '.join(sorted(unknown))}")
     missed = False
-    with tempfile.TemporaryDirectory(prefix="kijabi-bugs-", dir="/var/tmp") as directory:
-        program = arguments.program or build(Path(directory), arguments.control)
-        for name in arguments.bugs or bugs:
-            searches = (search(program, name, seeds) for seeds in ranges_for(name, arguments.seeds))
-            found = next(filter(None, searches), None)
-            print(f"{name}: {found or 'NOT FOUND'}", flush=True)
-            missed |= not found
+    program = arguments.program or build(arguments.control)
+    for name in [] if arguments.build_only else arguments.bugs or bugs:
+        searches = (search(program, name, seeds) for seeds in ranges_for(name, arguments.seeds))
+        found = next(filter(None, searches), None)
+        print(f"{name}: {found or 'NOT FOUND'}", flush=True)
+        missed |= not found
     sys.exit(missed)
 
 
