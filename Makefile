@@ -53,4 +53,4 @@ bench: ## the suite beside the peers it finds; the report goes to target/bench (
 	@scripts/bench.sh $(BENCH)
 
 microbench: ## criterion benches of the pure parts
-	@source scripts/env.sh && cargo bench -p kijabi-benches --bench micro
+	@source scripts/env.sh && cargo bench -p kijabi-store-bench --bench micro

@@ -1,11 +1,11 @@
-//! The whole command line of `kijabi bench`: the suite, and the single loads.
+//! The whole command line of `kijabi bench`: the store's commands, and `cluster`.
 
 use clap::{Args, Subcommand};
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_bench::command as store;
+use kijabi_store_bench::load::args::Shared;
 
-use crate::load::args::Shared;
-use crate::load::{self, Bench, Workload, unused_flags};
-use crate::{cluster, interrupt, suite};
+use crate::cluster;
+use crate::sections::Sections;
 
 /// Measure Kijabi, etcd and Kubernetes.
 #[derive(Args, Clone, Debug)]
@@ -18,12 +18,10 @@ pub struct Line {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Command {
-    /// Measure store, cluster, ingress and DNS beside their peers, and write a report.
-    Suite(suite::Options),
-    /// Compare two results of the suite. Fails if a figure is worse by more than the noise.
-    Diff(suite::Diff),
     #[command(flatten)]
-    Load(Workload),
+    Shared(Box<store::Command>),
+    /// Roll out a Deployment on hollow nodes and report throughput and the cost of each role.
+    Cluster(Box<cluster::Options>),
 }
 
 impl Line {
@@ -37,24 +35,12 @@ impl Line {
 
     /// Boxed, so that the work is compiled in this crate and with its optimisation, not in each caller's.
     fn run_boxed(self) -> futures::future::LocalBoxFuture<'static, anyhow::Result<()>> {
-        Box::pin(self.run_here())
-    }
-
-    async fn run_here(self) -> anyhow::Result<()> {
-        let Shared { common, store } = self.shared;
         match self.command {
-            Command::Suite(options) => suite::run(&options, &common, &store).await,
-            Command::Diff(files) => files.run(&common),
-            Command::Load(workload) => run_workload(Bench { common, workload }, &store).await,
+            Command::Shared(command) => command.run(self.shared, Some(&Sections)),
+            Command::Cluster(options) => Box::pin(async move {
+                options.warn_of_unused_flags();
+                cluster::run(&options, &self.shared.common).await
+            }),
         }
-    }
-}
-
-pub(crate) async fn run_workload(bench: Bench, store: &StoreFlags) -> anyhow::Result<()> {
-    unused_flags::warn(bench.workload.name(), |flag| unused_flags::applies(&bench.workload, flag));
-    match &bench.workload {
-        Workload::Compare(compare) => interrupt::or_signal(suite::sweeps::compare(compare)).await,
-        Workload::Cluster(options) => cluster::run(options, &bench.common).await,
-        _ => load::run_single(&bench, store).await,
     }
 }

@@ -1,17 +1,14 @@
-//! The load generator behind `kijabi bench`; criterion benches of the pure parts are in `benches/`.
+//! `kijabi bench`: the store's benchmarks from `kijabi-store-bench`, and those of a cluster.
 //!
 //! Servers are reached only over the network. On a small machine they share the cores with the
 //! generator, so only ratios between servers in one run are meaningful.
 
-mod chart;
+mod apiserver;
 pub mod cluster;
 mod command;
 pub mod compare;
 mod compat;
-mod interrupt;
 pub mod load;
-mod servers;
-mod stats;
-mod suite;
+mod sections;
 
 pub use command::Line;

@@ -9,10 +9,7 @@ mod commands;
 mod container_image;
 mod demo;
 mod image;
-mod kv;
-mod local_store;
 mod machine;
-mod member;
 mod migrate;
 mod operate;
 mod process;
@@ -31,28 +28,13 @@ use std::process::ExitCode;
 #[doc(hidden)]
 pub fn main(commit: &'static str) -> ExitCode {
     process::COMMIT.get_or_init(|| commit);
-    kijabi_server::memory::use_small_pages();
-    kijabi_allocator::use_few_arenas();
-    kijabi_allocator::use_built_in_name_services();
+    kijabi_store::runtime::prepare_process();
     let mut arguments = std::env::args_os();
     let program = arguments.next().unwrap_or_default();
-    let mut rest: Vec<OsString> = arguments.collect();
-    if rest.starts_with(&["help".into(), "store".into()]) {
-        // The store has parsers of its own.
-        rest.remove(0);
-        rest.push("--help".into());
-    }
-    if Path::new(&program).file_name().is_some_and(|name| name == "etcd") {
-        return run::store::main("etcd", &rest);
-    }
-    if rest.starts_with(&["store".into(), "member".into()]) {
-        return member::main(&rest[2..]);
-    }
-    if rest.starts_with(&["store".into(), "local".into()]) {
-        return local_store::main(&rest[2..]);
-    }
-    if rest.first().is_some_and(|first| first == "store") {
-        return run::store::main("kijabi store", &rest[1..]);
+    let rest: Vec<OsString> = arguments.collect();
+    if let Some(code) = kijabi_store::run_store(&commands::store::HOST, Path::new(&program), &rest)
+    {
+        return code;
     }
     let ran = match cli::kube::linked(Path::new(&program)) {
         Some(linked) => match cli::kube::parse_linked(
@@ -64,7 +46,7 @@ pub fn main(commit: &'static str) -> ExitCode {
             Some(parsed) => parsed.and_then(commands::run),
             None => {
                 let version = kijabi_apiserver::version::GIT_VERSION;
-                return run::store::print(&format!("Kubernetes {version}"));
+                return kijabi_store::output::print(&format!("Kubernetes {version}"));
             }
         },
         None => match kijabi_inspect::plug_in(Path::new(&program), &rest) {

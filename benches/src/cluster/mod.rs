@@ -24,6 +24,8 @@ use futures::future::OptionFuture;
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kijabi_common::{clock, rng};
+use kijabi_store_bench::load::{Common, limits, unused_flags};
+use kijabi_store_flags::duration;
 use kube::api::{DeleteParams, ListParams};
 use kube::config::Kubeconfig;
 use kube::{Api, Client};
@@ -34,8 +36,6 @@ pub(crate) use self::peer::ApiServer;
 use self::report::{Phase, Report};
 use self::roles::Roles;
 use self::versus::Versus;
-use crate::load::args::duration;
-use crate::load::{Common, limits};
 
 /// Label and taint of a run's hollow nodes; the value is the run's name. They keep the run's pods
 /// off real nodes, and other pods off the hollow ones.
@@ -112,8 +112,12 @@ pub(crate) const PEER_PROGRAMS: [&str; 4] =
     ["etcd", "kube-apiserver", "kube-scheduler", "kube-controller-manager"];
 
 impl Options {
-    pub(crate) fn has_peer(&self) -> bool {
-        self.beside.is_some()
+    /// Warns about the shared flags that have no effect on this run.
+    pub(crate) fn warn_of_unused_flags(&self) {
+        unused_flags::warn("cluster", |flag| {
+            matches!(flag, "warm-up" | "json" | "quiet")
+                || flag == "server-pid" && self.beside.is_none()
+        });
     }
 
     fn watch_of_pods(&self, run: &str) -> String {
@@ -201,7 +205,7 @@ async fn run_once(
         measure(options, common, roles, name, &kubeconfig).await
     };
     tokio::select! {
-        report = crate::interrupt::or_signal(measured) => report,
+        report = kijabi_store_bench::interrupt::or_signal(measured) => report,
         error = roles.first_exit() => Err(error),
         () = tokio::time::sleep(options.timeout) => Err(anyhow::anyhow!("not finished within --timeout")),
     }

@@ -8,13 +8,13 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::Context as _;
 use kijabi_common::clock::{self, Instant};
+use kijabi_store_bench::load::usage::{cpu_s, status_kib};
 use parking_lot::Mutex;
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
 use rustix::process::{Pid, Signal};
 use serde_json::json;
 
 use super::{Options, POLL, RUN_LABEL, connect, observe};
-use crate::load::usage::{cpu_s, status_kib};
 
 pub(super) const CLUSTER_CIDR: &str = "10.128.0.0/9";
 /// The most that etcd recommends, as in Kubernetes' own scale tests.

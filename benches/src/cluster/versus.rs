@@ -4,12 +4,12 @@ use std::fmt;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow};
+use kijabi_store_bench::chart;
+use kijabi_store_bench::stats::median;
 use plotters::prelude::*;
 use serde::Serialize;
 
 use super::report::Report;
-use crate::chart;
-use crate::stats::median;
 
 const SIZE: (u32, u32) = (780, 300);
 const SIDES: [(&str, RGBColor); 2] = [("Kijabi", chart::OURS), ("Kubernetes", chart::PEER)];

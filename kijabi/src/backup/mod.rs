@@ -1,158 +1,32 @@
-//! `kijabi backup`, `kijabi import` and `kijabi export`.
-//!
-//! Scripts parse the results, so those go to stdout in etcdutl's formats, and all else to stderr.
+//! `kijabi backup`: snapshots of a store, and backups of a whole cluster.
 
 pub(crate) mod cluster;
-mod offline;
-mod print;
 
-use anyhow::Context as _;
-use kijabi_server::backup::{
-    EndpointHash, HashCheck, Import, Restored, Saved, SnapshotFile, hash_from, save_from,
-};
-use kijabi_store_flags::StoreFlags;
+use kijabi_store::backup::print::print;
+use kijabi_store::backup::{self as store, bump_by_clock};
 
-use crate::cli::backup as flags;
-use crate::cli::backup::{Backup, Format};
+use crate::cli::backup::Backup;
 use crate::process::component;
 
 /// Runs `kijabi backup`.
 pub(crate) fn backup(command: Backup) -> anyhow::Result<()> {
     match command {
-        Backup::Save(args) => component::run(|_| async move {
-            let saved = save(&args.connection.flags, &args.file).await?;
-            print::status(&saved.status, args.output.write_out)
-        }),
+        Backup::Save(args) => store::save(&args),
         Backup::Status(args) if cluster::is_backup(&args.file) => {
-            print::cluster(&cluster::verify(&args.file)?.description, args.output.write_out)
+            let backup = cluster::verify(&args.file)?.description;
+            let json = serde_json::to_value(&backup)?;
+            let row = vec![backup.time, backup.node_name, backup.kijabi];
+            print(&["TIME", "NODE", "VERSION"], &[row], &json, args.output.write_out)
         }
-        Backup::Status(args) => {
-            // The error's text includes its causes.
-            let file = SnapshotFile::open(&args.file, HashCheck::IfThere);
-            let file = file.map_err(|error| anyhow::anyhow!("{error}"))?;
-            print::status(&file.status()?, args.output.write_out)
-        }
-        Backup::Restore(args) => restore(&args),
-        Backup::Hash(args) => hash(args),
+        Backup::Status(args) => store::status(&args),
+        Backup::Restore(args) if cluster::is_backup(&args.file) => anyhow::bail!(
+            "{} is a cluster backup: use `kijabi recover --from-backup` or `kijabi init --from-backup`",
+            args.file.display()
+        ),
+        Backup::Restore(args) => store::restore(&args),
+        Backup::Hash(args) => store::hash(args),
         Backup::Cluster(args) => component::run(|stop| cluster::backup(args, stop)),
         Backup::Drill(_) => unreachable!("it runs roles, so `commands` starts it"),
         Backup::Unschedule(args) => component::run(|_| cluster::shared::unschedule(&args.data_dir)),
     }
-}
-
-async fn save(flags: &StoreFlags, to: &std::path::Path) -> anyhow::Result<Saved> {
-    let [url] = &flags.endpoints[..] else {
-        let all = flags.endpoints.join(" ");
-        anyhow::bail!("snapshot must be requested to one selected node, not multiple [{all}]");
-    };
-    let member = flags.connect(url).await.with_context(|| url.clone())?;
-    Ok(save_from(&member, url, to, flags.command_timeout).await?)
-}
-
-fn restore(args: &flags::Restore) -> anyhow::Result<()> {
-    let file = args.file.display();
-    anyhow::ensure!(!args.file.is_dir(), "{file} is a directory: use kijabi import");
-    anyhow::ensure!(
-        !cluster::is_backup(&args.file),
-        "{file} is a cluster backup: use `kijabi recover --from-backup` or `kijabi init --from-backup`"
-    );
-    let bump = args.bump_revision.unwrap_or(flags::BUMP);
-    let mut member = args.target.member(bump, args.mark_compacted)?;
-    let import = Import { path: args.file.clone(), wal_dir: None, check: args.target.check() };
-    // The restore checks the hash. Until then, a wrong one explains any other failure.
-    let explain = |error: anyhow::Error| import.open().err().map_or(error, anyhow::Error::from);
-    let unchecked = Import { check: HashCheck::Skipped, ..import.clone() };
-    let source = unchecked.open().map_err(|error| explain(error.into()))?;
-    // All members must reach the same revision, whenever each is restored.
-    if args.bump_revision.is_none() && !member.initial_cluster.contains(',') {
-        member.bump_revision =
-            store_bump(revision_of(&args.file).map_err(explain)?, kijabi_common::clock::wall_ms());
-    }
-    restored(&member.make_checked(&source, import.check)?, &member.data_dir, args.output.write_out)
-}
-
-/// How much to raise the revision of a snapshot so that it becomes the time in microseconds. No store
-/// writes that fast, so this is above all that earlier restores have reached, of whichever snapshot.
-pub(crate) fn bump_by_clock(snapshot: &std::path::Path) -> anyhow::Result<u64> {
-    Ok(bump_to(revision_of(snapshot)?, kijabi_common::clock::wall_ms().saturating_mul(1_000)))
-}
-
-/// The bump for a standalone store uses a slower clock: Lua clients such as APISIX round numbers to
-/// 14 digits. A revision that is already longer keeps using microseconds.
-fn store_bump(revision: u64, now_ms: u64) -> u64 {
-    /// The start of 2025. From then on, 14 digits last until 2056.
-    const EPOCH_MS: u64 = 1_735_689_600_000;
-    const REVISIONS_PER_MS: u64 = 100;
-    if revision >= 10_u64.pow(14) {
-        return bump_to(revision, now_ms.saturating_mul(1_000));
-    }
-    bump_to(revision, now_ms.saturating_sub(EPOCH_MS).saturating_mul(REVISIONS_PER_MS))
-}
-
-fn bump_to(revision: u64, target: u64) -> u64 {
-    target.checked_sub(revision).filter(|bump| *bump > 0).unwrap_or(flags::BUMP)
-}
-
-fn revision_of(snapshot: &std::path::Path) -> anyhow::Result<u64> {
-    Ok(SnapshotFile::open(snapshot, HashCheck::Skipped)?.revision()?.unsigned_abs())
-}
-
-/// Runs `kijabi import`.
-pub(crate) fn import(args: &flags::Import) -> anyhow::Result<()> {
-    let member = args.target.member(args.bump_revision, args.mark_compacted)?;
-    let import = Import {
-        path: args.source.clone(),
-        wal_dir: args.source_wal_dir.clone(),
-        check: args.target.check(),
-    };
-    let source = import.open()?;
-    let is_one_of_several = args.source.is_dir() && source.members()? > 1;
-    let made = member.make(&source)?;
-    if is_one_of_several {
-        tracing::warn!("this import may lack acknowledged writes if the etcd member lagged");
-    }
-    restored(&made, &member.data_dir, args.output.write_out)
-}
-
-/// Runs `kijabi export`.
-pub(crate) fn export(args: flags::Export) -> anyhow::Result<()> {
-    let format = args.output.write_out;
-    if let Some(data_dir) = &args.data_dir {
-        let saved = offline::export(data_dir, args.wal_dir.as_deref(), &args.file)?;
-        return print::status(&saved.status, format);
-    }
-    component::run(|_| async move {
-        let saved = save(&args.connection.flags, &args.file).await?;
-        print::status(&saved.status, format)
-    })
-}
-
-fn restored(restored: &Restored, data_dir: &std::path::Path, format: Format) -> anyhow::Result<()> {
-    if let Some(torn) = &restored.torn {
-        tracing::warn!(at = torn, "etcd's WAL ends with a partial record, as after a crash");
-    }
-    print::restored(restored, data_dir, format)
-}
-
-fn hash(args: flags::Hash) -> anyhow::Result<()> {
-    let format = args.output.write_out;
-    if let Some(file) = &args.file {
-        let hashed = SnapshotFile::open(file, HashCheck::IfThere)?.hash_kv(args.rev)?;
-        let hash = EndpointHash {
-            hash: hashed.hash,
-            revision: hashed.revision,
-            compacted: hashed.compacted,
-        };
-        return print::hashes(&[(file.display().to_string(), hash)], format);
-    }
-    component::run(|_| async move {
-        let mut hashes = Vec::new();
-        let flags = &args.connection.flags;
-        for url in &flags.endpoints {
-            let member = flags.connect(url).await.with_context(|| url.clone())?;
-            let hash = flags.within(hash_from(&member, url, args.rev)).await;
-            hashes.push((url.clone(), hash.with_context(|| url.clone())??));
-        }
-        print::hashes(&hashes, format)
-    })
 }

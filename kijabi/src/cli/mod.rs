@@ -122,7 +122,7 @@ pub(crate) enum Command {
     /// Run a store member; takes etcd's flags (`kijabi store --help`).
     Store,
     /// Read, write and watch keys of a store or of etcd.
-    Kv(Box<crate::kv::Kv>),
+    Kv(Box<kijabi_store::kv::Kv>),
     /// Run an API server on an etcd endpoint.
     #[command(args_override_self = true, after_help = OTHER_FLAGS)]
     Apiserver(Box<Apiserver>),

@@ -4,14 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use kijabi_pki::StorePki;
-use kijabi_proto::etcdserverpb as pb;
+pub(crate) use kijabi_store::client::{initial_cluster, is_alive};
 use kijabi_store_flags::StoreFlags;
 
-use super::store::Client;
 use crate::machine::layout;
 
-/// How long a member that is about to be removed has to show that it is alive.
-const ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The store's endpoints and client credentials.
@@ -50,24 +47,4 @@ impl Access {
         flags.endpoints = endpoints;
         Self(flags)
     }
-}
-
-/// Formats `--initial-cluster`. `name` is for the added member, which has not published its own yet.
-pub(crate) fn initial_cluster(name: &str, added: u64, members: &[pb::Member]) -> String {
-    let pairs = members.iter().flat_map(|member| {
-        let name = if member.id == added { name } else { &member.name };
-        member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
-    });
-    pairs.collect::<Vec<_>>().join(",")
-}
-
-/// Whether the member answers on one of its client URLs.
-pub(crate) async fn is_alive(access: &Access, member: &pb::Member) -> bool {
-    let endpoints = member.client_ur_ls.clone();
-    let asked = async {
-        let client = Client::connect(&access.at(endpoints)).await?;
-        client.member_id().await
-    };
-    let answer = tokio::time::timeout(ALIVE_TIMEOUT, asked).await;
-    matches!(answer, Ok(Ok(id)) if id == member.id)
 }

@@ -15,6 +15,7 @@ pub(crate) mod rollout;
 pub(crate) mod rotation;
 pub(crate) mod skew;
 pub(crate) mod split;
-pub(crate) mod store;
 pub(crate) mod survey;
 pub(crate) mod voters;
+
+pub(crate) use kijabi_store::client as store;

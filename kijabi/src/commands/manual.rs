@@ -10,9 +10,9 @@ use anyhow::Context as _;
 use clap::{Arg, ArgAction, Command, CommandFactory as _, ValueHint};
 use clap_complete::Shell;
 use kijabi_server::config::{self, FlagHelp};
+use kijabi_store::{local, member};
 
 use crate::cli::Cli;
-use crate::member;
 
 const PROGRAM: &str = "kijabi";
 
@@ -66,7 +66,7 @@ fn store(command: Command) -> Command {
         .arg(dry_run.help("Say what stands in the way of taking over from etcd"))
         .args(config::flag_help().map(store_flag))
         .subcommand(member::command())
-        .subcommand(crate::local_store::Local::command())
+        .subcommand(local::Local::command())
         .subcommands(kijabi_proxy::commands())
 }
 

@@ -1,9 +1,10 @@
-//! Dispatches the parsed command line. The store parses its own arguments, in `run::store`.
+//! Dispatches the parsed command line. The store parses its own arguments, in `kijabi_store`.
 
 mod agent;
 mod apiserver;
 mod data_dir;
 mod manual;
+pub(crate) mod store;
 
 use std::path::Path;
 
@@ -31,7 +32,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Kubeconfig(args) => return kubeconfig(&args),
         Command::Inspect(command) => return kijabi_inspect::run(*command),
         Command::Trash(args) => return kijabi_inspect::trash(*args),
-        Command::Kv(args) => return crate::kv::run(&args),
+        Command::Kv(args) => return kijabi_store::kv::run(&args),
         Command::Completion { shell } => return manual::print_completion(shell),
         Command::ManPages { folder } => return manual::write_pages(&folder),
         Command::ContainerImage(args) => return container_image::write(&args),
@@ -93,8 +94,8 @@ fn run_with_log(command: Command) -> anyhow::Result<()> {
         Command::Agent(args) => component::run(|shutdown| agent::agent(*args, shutdown)),
         Command::Backup(Backup::Drill(args)) => component::run(|stop| operate::drill(args, stop)),
         Command::Backup(args) => backup::backup(args),
-        Command::Import(args) => backup::import(&args),
-        Command::Export(args) => backup::export(args),
+        Command::Import(args) => kijabi_store::backup::import(&args),
+        Command::Export(args) => kijabi_store::backup::export(args),
         Command::Image(args) => component::run(|_| crate::image::run(args)),
         Command::DemoImage(args) => component::run(|_| demo_image(args)),
         Command::Bench(args) => component::run(|_| args.run()),

@@ -1,83 +1,15 @@
 //! Shared setup for roles: the async runtime, signal handling and API clients.
-//!
-//! The first SIGTERM or SIGINT starts a graceful shutdown; a second one exits without waiting.
 
-use std::future::Future;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::Context as _;
-use futures::future::LocalBoxFuture;
 use http::header::{ACCEPT, HeaderValue};
 use kijabi_common::config_text;
 use kijabi_common::metrics::Component;
-use kijabi_common::tasks::{self, Shutdown};
-use kijabi_server::logging::lines;
+pub(crate) use kijabi_store::runtime::run;
 use kube::Client;
 use kube::client::Body;
-use tokio::signal::unix::{SignalKind, signal};
-
-/// Signals this soon after the first count as the same request.
-const SAME_REQUEST: Duration = Duration::from_millis(500);
-/// The deadline for a graceful shutdown.
-const STOP_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// How long detached tasks get to finish.
-const END_MAX: Duration = Duration::from_secs(1);
-
-/// Runs `role` on a runtime of its own until it ends by itself or by a signal.
-pub(crate) fn run<F, R>(role: F) -> anyhow::Result<()>
-where
-    F: FnOnce(Shutdown) -> R,
-    R: Future<Output = anyhow::Result<()>>,
-{
-    run_boxed(Box::new(|shutdown| Box::pin(role(shutdown))))
-}
-
-/// Boxed, so that the runtime's code is compiled once and not for each command.
-type Role<'a> = Box<dyn FnOnce(Shutdown) -> LocalBoxFuture<'a, anyhow::Result<()>> + 'a>;
-
-fn run_boxed(role: Role<'_>) -> anyhow::Result<()> {
-    // Every role's TLS uses the same provider; an earlier call has already installed it.
-    let _ = kijabi_net::tls::provider().install_default();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .on_thread_park(kijabi_allocator::give_back)
-        .build()
-        .context("cannot start the async runtime")?;
-    let result = runtime.block_on(async {
-        let shutdown = Shutdown::new();
-        let mut terminate = signal(SignalKind::terminate()).context("cannot watch signals")?;
-        let mut interrupt = signal(SignalKind::interrupt()).context("cannot watch signals")?;
-        let asked = shutdown.clone();
-        let _watcher = tasks::detach("signals", async move {
-            let name = tokio::select! {
-                _ = terminate.recv() => "terminated",
-                _ = interrupt.recv() => "interrupt",
-            };
-            lines::signal(name);
-            asked.trigger();
-            // Some senders signal a process and its group: that is one request, not two.
-            tokio::time::sleep(SAME_REQUEST).await;
-            let again = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
-            if let (Ok(mut terminate), Ok(mut interrupt)) = again {
-                tokio::select! {
-                    _ = terminate.recv() => {}
-                    _ = interrupt.recv() => {}
-                    () = tokio::time::sleep(STOP_TIMEOUT) => {}
-                }
-            }
-            tracing::error!("graceful shutdown aborted");
-            std::process::exit(1);
-        });
-        role(shutdown).await
-    });
-    // Blocking threads need not be awaited. But the store's database closes with its last task, and
-    // must close before the process exits, or its threads would use freed state.
-    runtime.shutdown_timeout(END_MAX);
-    result
-}
 
 /// Client settings from the text of a kubeconfig; `server` replaces the address in it.
 pub(crate) async fn config(

@@ -30,7 +30,7 @@ static REPEATS: LazyLock<Repeats<Identifier>> = LazyLock::new(Repeats::default);
 /// Starts logging. `filter` is a level or a tracing filter.
 pub(crate) fn start(filter: &str) -> anyhow::Result<()> {
     tracing_subscriber::fmt()
-        .with_env_filter(super::log_filter::parse(filter)?)
+        .with_env_filter(kijabi_store::log_filter::parse(filter)?)
         .with_writer(Output { component: None, omitted: Some(0) })
         .with_ansi(false)
         .init();

@@ -1,13 +1,13 @@
 //! Process-level support for all commands: the runtime, signals, logging and the terminal.
 
 pub(crate) mod component;
-mod log_filter;
 pub(crate) mod logging;
 
 use std::sync::OnceLock;
 
 use anyhow::Context as _;
 use kijabi_common::tasks::Shutdown;
+pub(crate) use kijabi_store::output::say;
 
 /// Set when the program starts.
 pub(crate) static COMMIT: OnceLock<&str> = OnceLock::new();
@@ -48,11 +48,4 @@ pub(crate) fn confirm(command: &str, warning: &str) -> anyhow::Result<()> {
 /// webhook may need a machine that has yet to join.
 pub(crate) fn postpone(what: &str, why: &str) {
     say(format_args!("[takeover] WARNING: {what}; run this command again later: {why}"));
-}
-
-/// Prints a line, ignoring write errors: the work has already been done.
-pub(crate) fn say(line: std::fmt::Arguments<'_>) {
-    use std::io::Write as _;
-
-    let _ = writeln!(std::io::stdout(), "{line}");
 }

@@ -137,8 +137,8 @@ fn roles_are_assembled_in_one_place() {
         "hollow::run",
     ];
     assert_none(&in_program(&roles, &["run/assembly.rs"]));
-    // The last two run no roles: several throwaway members, and one that only rewrites its membership.
-    let homes = ["run/assembly.rs", "local_store.rs", "operate/recover.rs"];
+    // The second runs no roles: its member only rewrites its membership.
+    let homes = ["run/assembly.rs", "operate/recover.rs"];
     assert_none(&in_program(&["Member::start"], &homes));
 }
 

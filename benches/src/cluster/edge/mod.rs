@@ -11,12 +11,12 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures::future::{LocalBoxFuture, try_join_all};
 use kijabi_common::{clock, tasks};
+use kijabi_store_bench::load::latency::{Latencies, Percentiles};
+use kijabi_store_bench::load::report::GENERATOR_BUSY;
+use kijabi_store_bench::load::usage::{cpu_s, group_cpu_s};
 
 use super::roles::Roles;
 use super::{POLL, connect};
-use crate::load::latency::{Latencies, Percentiles};
-use crate::load::report::GENERATOR_BUSY;
-use crate::load::usage::{cpu_s, group_cpu_s};
 
 const CLIENTS: usize = 64;
 /// How long a server may take to start, and then to answer.

@@ -1,0 +1,279 @@
+//! Resource usage of local servers, from `/proc` and their metrics.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use http_body_util::{BodyExt as _, Empty};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::TimeValLike as _;
+use nix::time::ClockId;
+use nix::unistd::Pid;
+
+/// The number and interval of polls while waiting for servers to become idle, and how many
+/// cores they may still use. An interval outlasts the 100 ms for which etcd defers a commit.
+const SETTLE_POLLS: usize = 100;
+const SETTLE_INTERVAL: Duration = Duration::from_millis(120);
+const SETTLE_CORES: f64 = 0.2;
+/// Fields of `/proc/PID/stat`, counted after the name, which may contain spaces.
+const STAT_PARENT: usize = 1;
+const STAT_GROUP: usize = 2;
+
+/// Counters of all servers together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize)]
+pub struct Usage {
+    /// Seconds of CPU of the servers, user and system; 0 if none is on this machine.
+    pub server_cpu_s: f64,
+    /// Seconds of CPU of this process.
+    pub client_cpu_s: f64,
+    /// Resident memory of the servers in bytes, at the end.
+    pub rss_bytes: u64,
+    /// Their peak resident memory in bytes.
+    pub rss_peak_bytes: u64,
+    /// Anonymous memory: all of a Go or Rust heap, none of a mapped database.
+    pub rss_own_bytes: u64,
+    /// Bytes the servers wrote to disk.
+    pub written_bytes: u64,
+    /// Syncs of the log and, where each of them syncs, commits of the database: the counts of
+    /// `etcd_disk_wal_fsync_duration_seconds` and `etcd_disk_backend_commit_duration_seconds` that
+    /// each server has under `/metrics`.
+    pub fsyncs: u64,
+    /// Seconds of CPU of all other processes on this machine.
+    pub others_cpu_s: f64,
+}
+
+impl Usage {
+    /// What was used since `before`.
+    pub(super) fn since(self, before: &Self) -> Self {
+        Self {
+            server_cpu_s: self.server_cpu_s - before.server_cpu_s,
+            client_cpu_s: self.client_cpu_s - before.client_cpu_s,
+            others_cpu_s: (self.others_cpu_s - before.others_cpu_s).max(0.0),
+            written_bytes: self.written_bytes.saturating_sub(before.written_bytes),
+            fsyncs: self.fsyncs.saturating_sub(before.fsyncs),
+            ..self
+        }
+    }
+}
+
+/// Reads the counters.
+pub(super) struct Meters {
+    pids: Vec<u32>,
+    endpoints: Vec<String>,
+    http: Client<HttpConnector, Empty<bytes::Bytes>>,
+}
+
+impl Meters {
+    pub(super) fn new(pids: Vec<u32>, endpoints: Vec<String>) -> Self {
+        Self { pids, endpoints, http: kijabi_net::http::client().build_http() }
+    }
+
+    /// Reads all counters. Unreadable ones count as zero.
+    pub(super) async fn read(&self) -> Usage {
+        let mut usage = Usage { client_cpu_s: cpu_s(std::process::id()), ..Usage::default() };
+        for pid in &self.pids {
+            usage.server_cpu_s += cpu_s(*pid);
+            usage.rss_bytes += status_kib(*pid, "VmRSS:") * 1_024;
+            usage.rss_peak_bytes += status_kib(*pid, "VmHWM:") * 1_024;
+            usage.rss_own_bytes += status_kib(*pid, "RssAnon:") * 1_024;
+            usage.written_bytes += field(&format!("/proc/{pid}/io"), "write_bytes:");
+        }
+        usage.others_cpu_s = machine_cpu_s() - usage.server_cpu_s - usage.client_cpu_s;
+        for endpoint in &self.endpoints {
+            usage.fsyncs += self.fsyncs(endpoint).await.unwrap_or(0);
+        }
+        usage
+    }
+
+    async fn metrics(&self, endpoint: &str) -> Option<String> {
+        let endpoint = endpoint.trim_end_matches('/');
+        let scheme = if endpoint.contains("://") { "" } else { "http://" };
+        let uri = format!("{scheme}{endpoint}/metrics").parse().ok()?;
+        let response = tokio::time::timeout(Duration::from_secs(2), self.http.get(uri)).await;
+        let body = response.ok()?.ok()?.into_body().collect().await.ok()?.to_bytes();
+        Some(String::from_utf8_lossy(&body).into_owned())
+    }
+
+    /// The first endpoint's quota in bytes.
+    pub(super) async fn quota(&self) -> Option<i64> {
+        let text = self.metrics(self.endpoints.first()?).await?;
+        let value = text.lines().find_map(|it| it.strip_prefix("etcd_server_quota_backend_bytes "));
+        value?.parse::<f64>().ok().map(|bytes| bytes as i64).filter(|bytes| *bytes > 0)
+    }
+
+    async fn fsyncs(&self, endpoint: &str) -> Option<u64> {
+        let text = self.metrics(endpoint).await?;
+        let mut counted = vec!["etcd_disk_wal_fsync_duration_seconds_count "];
+        // Each commit of bbolt syncs, too; other backends write their log first and need not.
+        if text.contains("etcd_debugging_disk_backend_commit_write_duration_seconds") {
+            counted.push("etcd_disk_backend_commit_duration_seconds_count ");
+        }
+        let counts = text.lines().filter_map(|line| {
+            let value = counted.iter().find_map(|name| line.strip_prefix(name))?;
+            value.trim().parse::<f64>().ok()
+        });
+        Some(counts.sum::<f64>() as u64)
+    }
+}
+
+/// Waits a bounded time for the servers' deferred flushes, compactions and garbage collection, and
+/// returns the CPU seconds that they used meanwhile.
+pub(crate) async fn settle(pids: &[u32]) -> f64 {
+    let read = || (total_cpu_s(pids), waiting_threads(pids));
+    let mut now = read();
+    let first = now.0;
+    for _ in (0..SETTLE_POLLS).filter(|_| !pids.is_empty()) {
+        tokio::time::sleep(SETTLE_INTERVAL).await;
+        let before = std::mem::replace(&mut now, read());
+        let cores = (now.0 - before.0) / SETTLE_INTERVAL.as_secs_f64();
+        if cores < SETTLE_CORES && now.1.is_disjoint(&before.1) {
+            break;
+        }
+    }
+    now.0 - first
+}
+
+/// Threads that wait for the disk, which takes no CPU time.
+fn waiting_threads(pids: &[u32]) -> BTreeSet<PathBuf> {
+    let tasks = pids.iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")));
+    let is_waiting = |path: &PathBuf| fs::read_to_string(path).is_ok_and(|it| it.contains(") D "));
+    tasks.flatten().flatten().map(|it| it.path().join("stat")).filter(is_waiting).collect()
+}
+
+/// Time of all processes in seconds: all that is neither idle nor waiting for a disk.
+fn machine_cpu_s() -> f64 {
+    let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
+    let fields = stat.lines().next().unwrap_or_default().split_whitespace().skip(1);
+    let ticks: Vec<f64> = fields.filter_map(|field| field.parse().ok()).collect();
+    // user, nice, system; idle, iowait; irq, softirq, steal.
+    let busy: f64 = [0, 1, 2, 5, 6, 7].iter().filter_map(|at| ticks.get(*at)).sum();
+    busy / rustix::param::clock_ticks_per_second() as f64
+}
+
+/// CPU seconds of everything on the machine but this process and its children, running or ended.
+pub(crate) fn other_programs_cpu_s() -> f64 {
+    let own = std::process::id();
+    let running = total_cpu_s(&processes_with(STAT_PARENT, own));
+    machine_cpu_s() - cpu_s(own) - ended_children_cpu_s() - running
+}
+
+/// CPU seconds of a process, from its clock: `/proc` counts in ticks of 10 ms.
+pub fn cpu_s(pid: u32) -> f64 {
+    let pid = i32::try_from(pid).ok().filter(|it| *it > 0).map(Pid::from_raw);
+    let time = pid.and_then(|it| ClockId::pid_cpu_clock_id(it).and_then(ClockId::now).ok());
+    time.map_or(0.0, |it| Duration::from(it).as_secs_f64())
+}
+
+pub(crate) fn total_cpu_s(pids: &[u32]) -> f64 {
+    pids.iter().copied().map(cpu_s).sum()
+}
+
+/// CPU seconds of this process's exited children.
+pub(crate) fn ended_children_cpu_s() -> f64 {
+    let usage = getrusage(UsageWho::RUSAGE_CHILDREN);
+    usage.map_or(0.0, |it| (it.user_time() + it.system_time()).num_microseconds() as f64 / 1e6)
+}
+
+/// CPU seconds of a process group.
+pub fn group_cpu_s(group: u32) -> f64 {
+    total_cpu_s(&processes_with(STAT_GROUP, group))
+}
+
+fn processes_with(stat_field: usize, value: u32) -> Vec<u32> {
+    let matching = |entry: fs::DirEntry| {
+        let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
+        let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
+        let found = stat.rsplit_once(')')?.1.split_whitespace().nth(stat_field)?;
+        (found.parse::<u32>() == Ok(value)).then_some(pid)
+    };
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(matching).collect()
+}
+
+/// A size from `/proc/PID/status` in KiB.
+pub fn status_kib(pid: u32, name: &str) -> u64 {
+    field(&format!("/proc/{pid}/status"), name)
+}
+
+/// The number after `name` in a file of `name value` lines.
+pub(crate) fn field(path: &str, name: &str) -> u64 {
+    let text = fs::read_to_string(path).unwrap_or_default();
+    let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap_or("0");
+    line.split_whitespace().next().and_then(|number| number.parse().ok()).unwrap_or(0)
+}
+
+/// The processes on this machine that listen on the endpoints' ports.
+pub(super) fn local_pids(endpoints: &[String]) -> Vec<u32> {
+    let ports: BTreeSet<u16> =
+        endpoints.iter().filter_map(|endpoint| local_port(endpoint)).collect();
+    let inodes: BTreeSet<String> = ["/proc/net/tcp", "/proc/net/tcp6"]
+        .iter()
+        .flat_map(|path| listening(path, &ports))
+        .collect();
+    if inodes.is_empty() {
+        return Vec::new();
+    }
+    let mut pids = Vec::new();
+    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
+        let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else {
+            continue;
+        };
+        let mut files = fs::read_dir(entry.path().join("fd")).into_iter().flatten().flatten();
+        let listens = files.any(|file| {
+            let link = fs::read_link(file.path()).unwrap_or_default();
+            let name = link.to_string_lossy();
+            name.strip_prefix("socket:[")
+                .and_then(|rest| rest.strip_suffix(']'))
+                .is_some_and(|inode| inodes.contains(inode))
+        });
+        if listens {
+            pids.push(pid);
+        }
+    }
+    pids
+}
+
+fn local_port(endpoint: &str) -> Option<u16> {
+    let address = endpoint.rsplit_once("://").map_or(endpoint, |(_, rest)| rest);
+    let (host, port) = address.trim_end_matches('/').rsplit_once(':')?;
+    let local = host == "localhost" || host.starts_with("127.") || host == "[::1]";
+    if local { port.parse().ok() } else { None }
+}
+
+/// The inodes of sockets that listen on one of the ports (`proc(5)`, `/proc/net/tcp`).
+fn listening(path: &str, ports: &BTreeSet<u16>) -> Vec<String> {
+    const LISTEN: &str = "0A";
+    let text = fs::read_to_string(path).unwrap_or_default();
+    let inode = |line: &str| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let port = u16::from_str_radix(fields.get(1)?.rsplit_once(':')?.1, 16).ok()?;
+        let wanted = ports.contains(&port) && *fields.get(3)? == LISTEN;
+        wanted.then(|| fields.get(9).map(|inode| (*inode).to_owned())).flatten()
+    };
+    text.lines().skip(1).filter_map(inode).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listener_on_this_machine_is_found_by_its_port() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let found = local_pids(&[format!("http://127.0.0.1:{port}/")]);
+        assert_eq!(found, [std::process::id()]);
+        assert!(local_pids(&["http://192.0.2.1:2379".into()]).is_empty());
+    }
+
+    #[test]
+    fn a_process_that_computes_uses_cpu_and_memory() {
+        let pid = std::process::id();
+        let times = [pid; 3].map(cpu_s);
+        assert!(times[0] < times[1] && times[1] < times[2], "in ticks: {times:?}");
+        assert!(status_kib(pid, "VmRSS:") > 0);
+        assert!(cpu_s(u32::MAX) <= 0.0, "there is no such process");
+    }
+}

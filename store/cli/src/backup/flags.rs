@@ -1,0 +1,178 @@
+//! The flags of `kijabi backup`, `import` and `export`, named as in etcdctl and etcdutl.
+//!
+//! By default a restore bumps the revision and compacts earlier ones; an import keeps revisions.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+use kijabi_server::backup::{HashCheck, NewMember};
+use kijabi_store_flags::StoreFlags;
+
+/// The revision bump when it cannot be derived from the clock.
+pub(crate) const BUMP: u64 = 1_000_000_000;
+
+/// How results are printed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    /// One line.
+    Simple,
+    /// A table.
+    Table,
+    /// JSON.
+    Json,
+}
+
+#[derive(Args, Debug)]
+pub struct Output {
+    /// How to print the result.
+    #[arg(short, long, value_enum, default_value = "simple")]
+    pub write_out: Format,
+}
+
+/// Which members to ask, and as whom.
+#[derive(Args, Debug)]
+#[command(mut_arg("dial_timeout", |it| it.default_value("10s")))]
+pub(crate) struct Connection {
+    #[command(flatten)]
+    pub(crate) flags: StoreFlags,
+}
+
+#[derive(Args, Debug)]
+pub struct Save {
+    /// File to write.
+    pub file: PathBuf,
+    #[command(flatten)]
+    pub(crate) connection: Connection,
+    #[command(flatten)]
+    pub output: Output,
+}
+
+#[derive(Args, Debug)]
+pub struct Status {
+    /// Snapshot file.
+    pub file: PathBuf,
+    #[command(flatten)]
+    pub output: Output,
+}
+
+/// The member to make.
+#[derive(Args, Debug)]
+pub struct Target {
+    /// Name of the new member.
+    #[arg(long, default_value = "default")]
+    pub(crate) name: String,
+    /// All members of the new cluster, as name=url[,name=url…].
+    #[arg(long)]
+    pub(crate) initial_cluster: Option<String>,
+    /// Token from which the cluster id is derived; use a new one for each cluster.
+    #[arg(long, default_value = "etcd-cluster")]
+    pub(crate) initial_cluster_token: String,
+    /// Peer URLs that the new member advertises.
+    #[arg(long, default_value = "http://localhost:2380")]
+    pub(crate) initial_advertise_peer_urls: String,
+    /// Data directory to create; must be missing or empty.
+    #[arg(long)]
+    pub data_dir: Option<PathBuf>,
+    /// Directory of its log, if not in the data directory; must be missing.
+    #[arg(long)]
+    pub(crate) wal_dir: Option<PathBuf>,
+    /// Take a file whose hash is missing or wrong, such as a copied database.
+    #[arg(long)]
+    pub(crate) skip_hash_check: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct Restore {
+    /// Snapshot file.
+    pub file: PathBuf,
+    #[command(flatten)]
+    pub target: Target,
+    /// How much to raise the revision, so that clients never see one twice; 0 keeps it. [default: up
+    /// to 100 for each millisecond since 2025; for several members, 1000000000]
+    #[arg(long)]
+    pub(crate) bump_revision: Option<u64>,
+    /// Compact everything before the raised revision, so that no watch goes on from before;
+    /// `--mark-compacted=false` keeps the history. [default: true if the revision is raised]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) mark_compacted: Option<bool>,
+    #[command(flatten)]
+    pub output: Output,
+}
+
+#[derive(Args, Debug)]
+pub struct Hash {
+    /// Snapshot file; without it, running members are asked.
+    pub(crate) file: Option<PathBuf>,
+    /// Revision to hash at; 0 is the current one.
+    #[arg(long, default_value_t = 0)]
+    pub(crate) rev: i64,
+    #[command(flatten)]
+    pub(crate) connection: Connection,
+    #[command(flatten)]
+    pub output: Output,
+}
+
+#[derive(Args, Debug)]
+pub struct Import {
+    /// Snapshot file, or data directory of a stopped member of etcd.
+    pub(crate) source: PathBuf,
+    /// Directory of that member's log, if not in its data directory.
+    #[arg(long)]
+    pub(crate) source_wal_dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub target: Target,
+    /// How much to raise the revision.
+    #[arg(long, default_value_t = 0)]
+    pub(crate) bump_revision: u64,
+    /// Compact everything before the raised revision. [default: true if the revision is raised]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) mark_compacted: Option<bool>,
+    #[command(flatten)]
+    pub output: Output,
+}
+
+#[derive(Args, Debug)]
+pub struct Export {
+    /// File to write.
+    pub file: PathBuf,
+    /// Data directory of a stopped member; without it, a running one is asked.
+    #[arg(long)]
+    pub data_dir: Option<PathBuf>,
+    /// Directory of its log, if not in the data directory.
+    #[arg(long, requires = "data_dir")]
+    pub(crate) wal_dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) connection: Connection,
+    #[command(flatten)]
+    pub output: Output,
+}
+
+impl Target {
+    /// How to verify the snapshot's hash.
+    pub(crate) fn check(&self) -> HashCheck {
+        if self.skip_hash_check { HashCheck::Skipped } else { HashCheck::Required }
+    }
+
+    /// The member to make, with the revision raised or not.
+    pub(crate) fn member(
+        &self,
+        bump_revision: u64,
+        mark_compacted: Option<bool>,
+    ) -> anyhow::Result<NewMember> {
+        if bump_revision == 0 && mark_compacted == Some(true) {
+            anyhow::bail!("--mark-compacted needs --bump-revision > 0");
+        }
+        let name = self.name.clone();
+        let alone = || format!("{name}={}", self.initial_advertise_peer_urls);
+        Ok(NewMember {
+            initial_cluster: self.initial_cluster.clone().unwrap_or_else(alone),
+            initial_cluster_token: self.initial_cluster_token.clone(),
+            initial_advertise_peer_urls: self.initial_advertise_peer_urls.clone(),
+            data_dir: self.data_dir.clone().unwrap_or_else(|| format!("{name}.etcd").into()),
+            wal_dir: self.wal_dir.clone(),
+            bump_revision,
+            mark_compacted: mark_compacted.unwrap_or(bump_revision > 0),
+            name,
+        })
+    }
+}

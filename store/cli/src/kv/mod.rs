@@ -1,0 +1,141 @@
+//! `kijabi kv`: a basic subset of etcdctl.
+
+mod connect;
+mod flags;
+mod print;
+mod watch;
+
+use std::ffi::OsStr;
+use std::io::{self, Read as _};
+use std::os::unix::ffi::OsStrExt as _;
+
+use anyhow::{Context as _, anyhow, ensure};
+use kijabi_proto::etcdserverpb as pb;
+use kijabi_proto::etcdserverpb::kv_client::KvClient;
+use kijabi_store_client::Connection;
+use serde_json::{Value, json};
+use tonic::transport::Channel;
+
+pub use self::flags::Kv;
+use self::flags::{Command, Format, Get, Keys};
+
+/// No member takes a larger request.
+const VALUE_BYTES_MAX: u64 = 128 << 20;
+
+pub fn run(kv: &Kv) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let done = runtime.block_on(async {
+        match &kv.command {
+            Command::Get(flags) => get(kv, flags).await,
+            Command::Put { key, value, lease } => put(kv, key, value.as_deref(), *lease).await,
+            Command::Del(keys) => delete(kv, keys).await,
+            Command::Watch { keys, rev } => watch::run(kv, keys, *rev).await,
+            Command::Status => status(kv).await,
+        }
+    });
+    // The lookup of another endpoint's name may still hang.
+    runtime.shutdown_background();
+    done.or_else(|error| match error.downcast_ref::<io::Error>() {
+        // A closed pipe is not an error.
+        Some(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        _ => Err(anyhow!(print::visible(format!("{error:#}").as_bytes()))),
+    })
+}
+
+fn client(connection: &Connection) -> KvClient<Channel> {
+    KvClient::new(connection.channel()).max_decoding_message_size(usize::MAX)
+}
+
+async fn get(kv: &Kv, flags: &Get) -> anyhow::Result<()> {
+    let &Get { ref keys, rev: revision, limit, keys_only, print_value_only } = flags;
+    ensure!(!print_value_only || kv.output == Format::Simple, "--print-value-only excludes JSON");
+    let ((key, range_end), limit) = (keys.range(), limit.into());
+    let is_single = range_end.is_empty();
+    let request =
+        pb::RangeRequest { key, range_end, limit, revision, keys_only, ..Default::default() };
+    let member = kv.target.any().await?;
+    let found = kv.target.call(client(&member).range(member.request(request))).await?;
+    let mut records = found.kvs.iter();
+    Ok(match kv.output {
+        Format::Json => print::line(print::sparse(json!({
+            "header": print::header(found.header), "kvs": records.map(print::record).collect::<Value>(),
+            "more": found.more, "count": found.count,
+        }))),
+        _ if print_value_only && is_single => records.try_for_each(|it| print::value(&it.value)),
+        _ if print_value_only => print::lines(records.map(|it| &*it.value)),
+        _ if keys_only => print::lines(records.map(|it| &*it.key)),
+        Format::Simple => print::lines(records.flat_map(|it| [&*it.key, &*it.value])),
+    }?)
+}
+
+async fn put(
+    kv: &Kv,
+    key: &OsStr,
+    given: Option<&OsStr>,
+    lease: Option<i64>,
+) -> anyhow::Result<()> {
+    let mut value = given.unwrap_or_default().as_bytes().to_vec();
+    if given.is_none() {
+        let read = io::stdin().take(VALUE_BYTES_MAX + 1).read_to_end(&mut value);
+        let bytes = read.context("cannot read the value from standard input")? as u64;
+        ensure!(bytes <= VALUE_BYTES_MAX, "the value is larger than {VALUE_BYTES_MAX} bytes");
+        ensure!(bytes > 0, "standard input is empty; to write an empty value, give ''");
+    }
+    let (key, value, lease) = (key.as_bytes().to_vec().into(), value.into(), lease.unwrap_or(0));
+    let member = kv.target.any().await?;
+    let request = member.request(pb::PutRequest { key, value, lease, ..Default::default() });
+    let done = kv.target.call(client(&member).put(request)).await?;
+    Ok(match kv.output {
+        Format::Json => print::line(json!({"header": print::header(done.header)})),
+        Format::Simple => print::line("OK"),
+    }?)
+}
+
+async fn delete(kv: &Kv, keys: &Keys) -> anyhow::Result<()> {
+    let ((key, range_end), member) = (keys.range(), kv.target.any().await?);
+    let request = member.request(pb::DeleteRangeRequest { key, range_end, prev_kv: false });
+    let done = kv.target.call(client(&member).delete_range(request)).await?;
+    let object = json!({"header": print::header(done.header), "deleted": done.deleted});
+    Ok(match kv.output {
+        Format::Json => print::line(print::sparse(object)),
+        Format::Simple => print::line(done.deleted),
+    }?)
+}
+
+async fn status(kv: &Kv) -> anyhow::Result<()> {
+    let target = &kv.target;
+    let asked = target.flags.endpoints.iter().map(|url| async move {
+        target.call(connect::status(&target.flags.connect(url).await?)).await
+    });
+    let (mut objects, mut problems) = (Vec::new(), Vec::new());
+    for (url, answer) in target.flags.endpoints.iter().zip(futures::future::join_all(asked).await) {
+        let Ok(it) = answer.map_err(|error| problems.push(format!("{url}: {error:#}"))) else {
+            continue;
+        };
+        problems.extend(it.errors.iter().map(|error| format!("{url}: {}", error.trim())));
+        objects.push(json!({"Endpoint": url, "Status": print::sparse(json!({
+            "header": print::header(it.header), "version": it.version, "leader": it.leader,
+            "dbSize": it.db_size, "dbSizeInUse": it.db_size_in_use, "dbSizeQuota": it.db_size_quota,
+            "raftIndex": it.raft_index, "raftAppliedIndex": it.raft_applied_index,
+            "raftTerm": it.raft_term, "isLearner": it.is_learner, "errors": it.errors,
+        }))}));
+        let pb::ResponseHeader { member_id, revision, .. } = it.header.unwrap_or_default();
+        let role = match it.leader {
+            0 => "no leader",
+            leader if leader == member_id => "leader",
+            _ if it.is_learner => "learner",
+            _ => "follower",
+        };
+        if kv.output == Format::Simple {
+            print::line(format!(
+                "{url}  {member_id:016x}  {role:9} term {}, revision {revision}, {} bytes in use",
+                it.raft_term, it.db_size_in_use
+            ))?;
+        }
+    }
+    if kv.output == Format::Json {
+        print::line(Value::Array(objects))?;
+    }
+    ensure!(problems.is_empty(), "{}", problems.join("; "));
+    Ok(())
+}
