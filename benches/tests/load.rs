@@ -102,7 +102,8 @@ async fn idle(endpoint: &str) {
 async fn a_server_that_is_not_there_is_an_error() {
     let line = "bench put --endpoints=http://127.0.0.1:1 --conns=1 --clients=1 --quiet";
     let bench = Line::try_parse_from(line.split_whitespace()).unwrap().bench;
-    let error = load::measure(&bench).await.unwrap_err();
+    let task = kijabi_common::tasks::spawn("load", async move { load::measure(&bench).await });
+    let error = task.await.unwrap().unwrap_err();
     assert!(format!("{error:#}").contains("127.0.0.1:1"), "{error:#}");
 }
 

@@ -70,6 +70,37 @@ def test_the_quota_is_not_filled(member):
     run("etcdctl", "put", "after", "fine")
 
 
+@pytest.mark.parametrize("program", [KIJABI, ETCD], ids=["kijabi", "etcd"])
+def test_syncs_and_the_quota_are_read_over_tls(servers, program):
+    [member] = cluster(servers, 1)
+    member.url = member.url.replace("http", "https")
+    member.start(program, "--auto-tls")
+    member.says("ready to serve")
+    tls = [f"--endpoints={member.url}", "--insecure-skip-tls-verify"]
+    command = ["kijabi", "bench", "put", "--clients=1", "--conns=1", "--warm-up=0s", "--duration=2s", *tls]
+    done = subprocess.run([*command, "--json"], capture_output=True, text=True, check=True)
+    assert 0.5 < json.loads(done.stdout)["fsyncs_per_operation"] < 4 and "quota" not in done.stderr, done
+
+
+def test_a_figure_that_cannot_be_read_is_absent():
+    class WithoutMetrics(grpc.GenericRpcHandler):
+        def service(self, details):
+            return grpc.unary_unary_rpc_method_handler(lambda *_: b"")
+
+    server = grpc.server(ThreadPoolExecutor(4), [WithoutMetrics()])
+    url = f"http://127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+    server.start()
+    # Linux has no process ID above 2**22.
+    command = [*BENCH, "put", "--duration=500ms", f"--endpoints={url}", f"--server-pid={2**23}"]
+    try:
+        table, report = run(*command), json.loads(run(*command, "--json"))
+    finally:
+        server.stop(0).wait()
+    assert "operations" in table and "fsyncs" not in table and "server" not in table, table
+    assert not report.keys() & {"server_cpu_us", "fsyncs_per_operation", "written_per_operation"}
+    assert report["usage"].keys() == {"client_cpu_s", "others_cpu_s"}
+
+
 def test_the_suite_fails_if_no_put_finishes_in_time(tmp_path):
     class Starved(grpc.GenericRpcHandler):
         def service(self, details):

@@ -74,6 +74,16 @@ impl Dialer {
         Ok(Self { endpoints: endpoints.into(), tls, timeout: store.dial_timeout(), token: None })
     }
 
+    /// The same, but its TLS handshakes ask for HTTP/1.1.
+    pub(super) fn for_http1(&self) -> Self {
+        let tls = self.tls.as_ref().map(|connector| {
+            let mut config = ClientConfig::clone(connector.config());
+            config.alpn_protocols = vec![b"http/1.1".to_vec()];
+            TlsConnector::from(Arc::new(config))
+        });
+        Self { tls, ..self.clone() }
+    }
+
     /// The HTTP/2 state for a new socket to `endpoint`.
     pub(super) fn connection(&self, endpoint: &Endpoint) -> Connection {
         Connection::new(&endpoint.authority, endpoint.tls).with_token(self.token.clone())

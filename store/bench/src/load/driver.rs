@@ -19,7 +19,7 @@ use super::latency::Percentiles;
 use super::maintenance::{self, Chore};
 use super::progress;
 use super::session::Session;
-use super::usage::{Meters, Usage};
+use super::usage::{Meters, Reading};
 use super::worker::{Counters, MANY_CONNECTIONS, Phase, Role, Schedule, Slot, Worker};
 use super::workload::{Client, Load};
 
@@ -36,7 +36,7 @@ pub(super) struct Outcome {
     pub(super) first_error: Option<String>,
     pub(super) elapsed: Duration,
     pub(super) latency: Percentiles,
-    pub(super) usage: Usage,
+    pub(super) used: Reading,
     pub(super) maintenance: Vec<Chore>,
 }
 
@@ -167,7 +167,7 @@ pub(super) async fn run(
         pool.enter(Phase::Running(Schedule { until, interval: None, ..schedule }));
     }
     load.on_deadline();
-    let usage = meters.read().await.since(&before);
+    let used = meters.read().await.since(&before);
     let operations = counters.done.load(Ordering::Relaxed);
     ended.trigger();
     let drained = async {
@@ -193,7 +193,7 @@ pub(super) async fn run(
         first_error,
         elapsed,
         latency: counters.latencies.percentiles(),
-        usage,
+        used,
         maintenance,
     })
 }

@@ -97,7 +97,7 @@ pub(crate) async fn measure_as(
     } else {
         common.server_pid.clone()
     };
-    let meters = usage::Meters::new(pids.clone(), common.endpoints.clone());
+    let meters = usage::Meters::new(pids.clone(), &session.dialer);
     if guest.is_some() {
         session.budget = Arc::new(Budget::of(&session, &meters).await);
     }
@@ -107,7 +107,7 @@ pub(crate) async fn measure_as(
         usage::settle(&pids).await;
         let shown = !common.json && !common.quiet && std::io::stderr().is_terminal();
         let outcome = driver::run(common, &session, &workload, &meters, shown).await?;
-        let extra = workload.extra(&before, &outcome.usage);
+        let extra = workload.extra(&before.usage, &outcome.used.usage);
         Ok(Report::new(bench, outcome, extra))
     };
     tokio::select! {

@@ -4,6 +4,8 @@
 
 use std::fmt::Write as _;
 
+use serde::ser::{Serialize, SerializeMap as _, Serializer};
+
 use super::args::Bench;
 use super::driver::Outcome;
 pub use super::latency::Percentiles;
@@ -28,8 +30,8 @@ pub struct Extra {
     pub bytes_each: Option<f64>,
 }
 
-/// The result of one run.
-#[derive(Clone, Debug, serde::Serialize)]
+/// The result of one run. A figure that could not be read is NaN, and the table and JSON omit it.
+#[derive(Clone, Debug)]
 pub struct Report {
     /// The load's name.
     pub workload: String,
@@ -73,9 +75,10 @@ pub struct Report {
 
 impl Report {
     pub(super) fn new(bench: &Bench, outcome: Outcome, extra: Option<Extra>) -> Self {
-        let (common, usage) = (&bench.common, outcome.usage);
+        let (common, used, usage) = (&bench.common, outcome.used, outcome.used.usage);
         let seconds = outcome.elapsed.as_secs_f64();
         let each = |total: f64| total / outcome.operations.max(1) as f64;
+        let if_read = |is_read: bool, total: f64| if is_read { each(total) } else { f64::NAN };
         Self {
             workload: bench.workload.name().into(),
             endpoints: common.endpoints.clone(),
@@ -87,10 +90,10 @@ impl Report {
             first_error: outcome.first_error,
             per_second: outcome.operations as f64 / seconds,
             latency: outcome.latency,
-            server_cpu_us: each(usage.server_cpu_s * 1e6),
+            server_cpu_us: if_read(used.has_processes, usage.server_cpu_s * 1e6),
             client_cpu_us: each(usage.client_cpu_s * 1e6),
-            fsyncs_per_operation: each(usage.fsyncs as f64),
-            written_per_operation: each(usage.written_bytes as f64),
+            fsyncs_per_operation: if_read(used.has_syncs, usage.fsyncs as f64),
+            written_per_operation: if_read(used.has_writes, usage.written_bytes as f64),
             client_busy: usage.client_cpu_s / seconds / common.threads() as f64,
             others_cores: usage.others_cpu_s / seconds,
             usage,
@@ -118,7 +121,9 @@ impl Report {
             "operations",
             format!("{} in {:.1} s, {:.0}/s", self.operations, self.seconds, self.per_second),
         );
-        row("latency", percentiles(&self.latency));
+        if self.latency.max > 0 {
+            row("latency", percentiles(&self.latency));
+        }
         if let Some(extra) = &self.extra {
             row(&extra.name, format!("{}, {:.0}/s", extra.count, extra.per_second));
             if let Some(bytes) = extra.bytes_each {
@@ -128,7 +133,7 @@ impl Report {
                 row("  their latency", percentiles(&extra.latency));
             }
         }
-        if self.usage.rss_bytes > 0 {
+        if self.server_cpu_us.is_finite() {
             row("server CPU", format!("{:.1} µs an operation", self.server_cpu_us));
             row(
                 "server memory",
@@ -138,9 +143,13 @@ impl Report {
                     self.usage.rss_peak_bytes as f64 / 1e6
                 ),
             );
+        }
+        if self.written_per_operation.is_finite() {
             row("server writes", format!("{:.0} bytes an operation", self.written_per_operation));
         }
-        row("fsyncs (by /metrics)", format!("{:.4} an operation", self.fsyncs_per_operation));
+        if self.fsyncs_per_operation.is_finite() {
+            row("fsyncs (by /metrics)", format!("{:.4} an operation", self.fsyncs_per_operation));
+        }
         for chore in &self.maintenance {
             row(&chore.name, format!("{:.2} s, {} bytes", chore.seconds, chore.bytes));
         }
@@ -161,6 +170,42 @@ impl Report {
             row("errors", format!("{}, the first: {first}", self.errors));
         }
         text
+    }
+}
+
+impl Serialize for Report {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(None)?;
+        map.serialize_entry("workload", &self.workload)?;
+        map.serialize_entry("endpoints", &self.endpoints)?;
+        map.serialize_entry("conns", &self.conns)?;
+        map.serialize_entry("clients", &self.clients)?;
+        map.serialize_entry("seconds", &self.seconds)?;
+        map.serialize_entry("operations", &self.operations)?;
+        map.serialize_entry("errors", &self.errors)?;
+        map.serialize_entry("first_error", &self.first_error)?;
+        map.serialize_entry("per_second", &self.per_second)?;
+        map.serialize_entry("latency", &self.latency)?;
+        let mut usage = serde_json::json!(self.usage);
+        let processes = ["server_cpu_s", "rss_bytes", "rss_peak_bytes", "rss_own_bytes"];
+        for (name, figure, counters) in [
+            ("server_cpu_us", self.server_cpu_us, &processes[..]),
+            ("client_cpu_us", self.client_cpu_us, &[]),
+            ("fsyncs_per_operation", self.fsyncs_per_operation, &["fsyncs"]),
+            ("written_per_operation", self.written_per_operation, &["written_bytes"]),
+        ] {
+            if figure.is_finite() {
+                map.serialize_entry(name, &figure)?;
+            } else if let Some(usage) = usage.as_object_mut() {
+                usage.retain(|counter, _| !counters.contains(&counter.as_str()));
+            }
+        }
+        map.serialize_entry("client_busy", &self.client_busy)?;
+        map.serialize_entry("others_cores", &self.others_cores)?;
+        map.serialize_entry("usage", &usage)?;
+        map.serialize_entry("maintenance", &self.maintenance)?;
+        map.serialize_entry("extra", &self.extra)?;
+        map.end()
     }
 }
 

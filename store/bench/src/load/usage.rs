@@ -5,13 +5,17 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use http_body_util::{BodyExt as _, Empty};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
+use bytes::Bytes;
+use futures::future::join_all;
+use http_body_util::{BodyExt as _, Empty, Limited};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike as _;
 use nix::time::ClockId;
 use nix::unistd::Pid;
+
+use super::dial::Dialer;
 
 /// The number and interval of polls while waiting for servers to become idle, and how many
 /// cores they may still use. An interval outlasts the 100 ms for which etcd defers a commit.
@@ -21,8 +25,10 @@ const SETTLE_CORES: f64 = 0.2;
 /// Fields of `/proc/PID/stat`, counted after the name, which may contain spaces.
 const STAT_PARENT: usize = 1;
 const STAT_GROUP: usize = 2;
+const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
+const METRICS_BYTES_MAX: usize = 16 << 20;
 
-/// Counters of all servers together.
+/// Counters of all servers together. One that could not be read is 0, and a report's JSON omits it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize)]
 pub struct Usage {
     /// Seconds of CPU of the servers, user and system; 0 if none is on this machine.
@@ -45,78 +51,117 @@ pub struct Usage {
     pub others_cpu_s: f64,
 }
 
-impl Usage {
+/// The counters at one time, and which of them could be read of every server.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reading {
+    pub(super) usage: Usage,
+    /// CPU time and memory.
+    pub(super) has_processes: bool,
+    pub(super) has_writes: bool,
+    pub(super) has_syncs: bool,
+}
+
+impl Reading {
     /// What was used since `before`.
     pub(super) fn since(self, before: &Self) -> Self {
-        Self {
-            server_cpu_s: self.server_cpu_s - before.server_cpu_s,
-            client_cpu_s: self.client_cpu_s - before.client_cpu_s,
-            others_cpu_s: (self.others_cpu_s - before.others_cpu_s).max(0.0),
-            written_bytes: self.written_bytes.saturating_sub(before.written_bytes),
-            fsyncs: self.fsyncs.saturating_sub(before.fsyncs),
-            ..self
-        }
+        let (now, then) = (self.usage, before.usage);
+        let has_processes = self.has_processes && before.has_processes;
+        let written = now.written_bytes.checked_sub(then.written_bytes);
+        let written = written.filter(|_| self.has_writes && before.has_writes);
+        // A counter falls if its server has restarted.
+        let syncs = now.fsyncs.checked_sub(then.fsyncs);
+        let syncs = syncs.filter(|_| self.has_syncs && before.has_syncs);
+        let usage = Usage {
+            server_cpu_s: if has_processes { now.server_cpu_s - then.server_cpu_s } else { 0.0 },
+            client_cpu_s: now.client_cpu_s - then.client_cpu_s,
+            others_cpu_s: (now.others_cpu_s - then.others_cpu_s).max(0.0),
+            written_bytes: written.unwrap_or(0),
+            fsyncs: syncs.unwrap_or(0),
+            ..now
+        };
+        Self { usage, has_processes, has_writes: written.is_some(), has_syncs: syncs.is_some() }
     }
 }
 
 /// Reads the counters.
 pub(super) struct Meters {
     pids: Vec<u32>,
-    endpoints: Vec<String>,
-    http: Client<HttpConnector, Empty<bytes::Bytes>>,
+    dialer: Dialer,
 }
 
 impl Meters {
-    pub(super) fn new(pids: Vec<u32>, endpoints: Vec<String>) -> Self {
-        Self { pids, endpoints, http: kijabi_net::http::client().build_http() }
+    pub(super) fn new(pids: Vec<u32>, dialer: &Dialer) -> Self {
+        Self { pids, dialer: dialer.for_http1() }
     }
 
-    /// Reads all counters. Unreadable ones count as zero.
-    pub(super) async fn read(&self) -> Usage {
-        let mut usage = Usage { client_cpu_s: cpu_s(std::process::id()), ..Usage::default() };
-        for pid in &self.pids {
-            usage.server_cpu_s += cpu_s(*pid);
-            usage.rss_bytes += status_kib(*pid, "VmRSS:") * 1_024;
-            usage.rss_peak_bytes += status_kib(*pid, "VmHWM:") * 1_024;
-            usage.rss_own_bytes += status_kib(*pid, "RssAnon:") * 1_024;
-            usage.written_bytes += field(&format!("/proc/{pid}/io"), "write_bytes:");
+    pub(super) async fn read(&self) -> Reading {
+        let total = |file: &str, name: &str| -> Option<u64> {
+            let each = self.pids.iter().map(|pid| field(&format!("/proc/{pid}/{file}"), name));
+            each.sum::<Option<u64>>().filter(|_| !self.pids.is_empty())
+        };
+        let bytes = |name: &str| total("status", name).unwrap_or(0) * 1_024;
+        let (server_cpu_s, client_cpu_s) = (total_cpu_s(&self.pids), cpu_s(std::process::id()));
+        let written = total("io", "write_bytes:");
+        let mut usage = Usage {
+            server_cpu_s,
+            client_cpu_s,
+            rss_bytes: bytes("VmRSS:"),
+            rss_peak_bytes: bytes("VmHWM:"),
+            rss_own_bytes: bytes("RssAnon:"),
+            written_bytes: written.unwrap_or(0),
+            fsyncs: 0,
+            others_cpu_s: machine_cpu_s() - server_cpu_s - client_cpu_s,
+        };
+        let members = join_all((0..self.dialer.endpoints()).map(|it| self.metrics(it))).await;
+        let syncs: Option<u64> = members.iter().map(|it| fsyncs(it.as_deref()?)).sum();
+        usage.fsyncs = syncs.unwrap_or(0);
+        Reading {
+            usage,
+            has_processes: usage.rss_bytes > 0,
+            has_writes: written.is_some(),
+            has_syncs: syncs.is_some(),
         }
-        usage.others_cpu_s = machine_cpu_s() - usage.server_cpu_s - usage.client_cpu_s;
-        for endpoint in &self.endpoints {
-            usage.fsyncs += self.fsyncs(endpoint).await.unwrap_or(0);
-        }
-        usage
     }
 
-    async fn metrics(&self, endpoint: &str) -> Option<String> {
-        let endpoint = endpoint.trim_end_matches('/');
-        let scheme = if endpoint.contains("://") { "" } else { "http://" };
-        let uri = format!("{scheme}{endpoint}/metrics").parse().ok()?;
-        let response = tokio::time::timeout(Duration::from_secs(2), self.http.get(uri)).await;
-        let body = response.ok()?.ok()?.into_body().collect().await.ok()?.to_bytes();
-        Some(String::from_utf8_lossy(&body).into_owned())
+    /// The page `/metrics` of the endpoint of this number.
+    async fn metrics(&self, member: usize) -> Option<String> {
+        let endpoint = self.dialer.endpoint(member);
+        let fetch = async {
+            let socket = TokioIo::new(self.dialer.connect(endpoint).await.ok()?);
+            let (mut sender, connection) = http1::handshake(socket).await.ok()?;
+            let request = http::Request::get("/metrics").header("host", &endpoint.authority);
+            let response = sender.send_request(request.body(Empty::<Bytes>::new()).ok()?);
+            let page = async {
+                let body = response.await.ok().filter(|it| it.status().is_success())?.into_body();
+                let body = Limited::new(body, METRICS_BYTES_MAX).collect().await.ok()?;
+                Some(String::from_utf8_lossy(&body.to_bytes()).into_owned())
+            };
+            tokio::select! {
+                page = page => page,
+                Err(_) = connection => None,
+            }
+        };
+        tokio::time::timeout(METRICS_TIMEOUT, fetch).await.ok()?
     }
 
     /// The first endpoint's quota in bytes.
     pub(super) async fn quota(&self) -> Option<i64> {
-        let text = self.metrics(self.endpoints.first()?).await?;
-        let value = text.lines().find_map(|it| it.strip_prefix("etcd_server_quota_backend_bytes "));
-        value?.parse::<f64>().ok().map(|bytes| bytes as i64).filter(|bytes| *bytes > 0)
+        let bytes = metric(&self.metrics(0).await?, "etcd_server_quota_backend_bytes")?;
+        Some(bytes as i64).filter(|bytes| *bytes > 0)
     }
+}
 
-    async fn fsyncs(&self, endpoint: &str) -> Option<u64> {
-        let text = self.metrics(endpoint).await?;
-        let mut counted = vec!["etcd_disk_wal_fsync_duration_seconds_count "];
-        // Each commit of bbolt syncs, too; other backends write their log first and need not.
-        if text.contains("etcd_debugging_disk_backend_commit_write_duration_seconds") {
-            counted.push("etcd_disk_backend_commit_duration_seconds_count ");
-        }
-        let counts = text.lines().filter_map(|line| {
-            let value = counted.iter().find_map(|name| line.strip_prefix(name))?;
-            value.trim().parse::<f64>().ok()
-        });
-        Some(counts.sum::<f64>() as u64)
+fn metric(page: &str, name: &str) -> Option<f64> {
+    page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
+}
+
+fn fsyncs(page: &str) -> Option<u64> {
+    let mut count = metric(page, "etcd_disk_wal_fsync_duration_seconds_count")?;
+    // Each commit of bbolt syncs, too; other backends write their log first and need not.
+    if page.contains("etcd_debugging_disk_backend_commit_write_duration_seconds") {
+        count += metric(page, "etcd_disk_backend_commit_duration_seconds_count")?;
     }
+    Some(count as u64)
 }
 
 /// Waits a bounded time for the servers' deferred flushes, compactions and garbage collection, and
@@ -194,14 +239,13 @@ fn processes_with(stat_field: usize, value: u32) -> Vec<u32> {
 
 /// A size from `/proc/PID/status` in KiB.
 pub fn status_kib(pid: u32, name: &str) -> u64 {
-    field(&format!("/proc/{pid}/status"), name)
+    field(&format!("/proc/{pid}/status"), name).unwrap_or(0)
 }
 
 /// The number after `name` in a file of `name value` lines.
-pub(crate) fn field(path: &str, name: &str) -> u64 {
-    let text = fs::read_to_string(path).unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap_or("0");
-    line.split_whitespace().next().and_then(|number| number.parse().ok()).unwrap_or(0)
+pub(crate) fn field(path: &str, name: &str) -> Option<u64> {
+    let text = fs::read_to_string(path).ok()?;
+    text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }
 
 /// The processes on this machine that listen on the endpoints' ports.

@@ -17,7 +17,7 @@ pub(super) fn machine() -> String {
         "{}, {} cores, {:.0} GiB, Linux {}",
         model.map_or(std::env::consts::ARCH, |it| it.1.trim()),
         std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
-        usage::field("/proc/meminfo", "MemTotal:") as f64 / f64::from(1 << 20),
+        usage::field("/proc/meminfo", "MemTotal:").unwrap_or(0) as f64 / f64::from(1 << 20),
         read("/proc/sys/kernel/osrelease").trim(),
     )
 }

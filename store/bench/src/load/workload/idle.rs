@@ -49,13 +49,14 @@ impl Load for Idle {
     }
 
     fn extra(&self, before: &Usage, after: &Usage) -> Option<Extra> {
+        let is_read = before.rss_bytes > 0 && after.rss_bytes > 0;
         let grown = after.rss_bytes.saturating_sub(before.rss_bytes);
         Some(Extra {
             name: "idle watches".into(),
             count: self.args.watchers as u64,
             per_second: 0.0,
             latency: Percentiles::default(),
-            bytes_each: Some(grown as f64 / self.args.watchers.max(1) as f64),
+            bytes_each: is_read.then(|| grown as f64 / self.args.watchers.max(1) as f64),
         })
     }
 }
