@@ -49,8 +49,8 @@ fuzz: ## the parsers under libFuzzer, five minutes each (FUZZ="60 cel yaml" narr
 lint: ## formatting, clippy, docs, dependency policy; changes nothing
 	@scripts/lint.sh
 
-bench: ## the suite beside the peers it finds; the report goes to target/bench (BENCH="--peers DIR", BENCH=list)
+bench: ## the suite beside the peers it finds, with a report in target/bench (BENCH=store, BENCH="--peers DIR", BENCH=list)
 	@scripts/bench.sh $(BENCH)
 
-microbench: ## criterion benches of the pure parts
+microbench: ## criterion benches of the store's parts
 	@source scripts/env.sh && cargo bench -p kijabi-store-bench --bench micro

@@ -3,6 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 usage="usage: make bench BENCH='[NAME] [FLAGS]', where NAME is one of
+  store      puts, gets and watches beside etcd, in a few minutes; builds only the store
   suite      store, cluster, ingress and DNS beside their peers (the default)
   compare    sweeps over clients, sizes and members beside etcd: 40 minutes
   cluster    one rollout in detail, with its requests
@@ -16,7 +17,7 @@ usage="usage: make bench BENCH='[NAME] [FLAGS]', where NAME is one of
   job        a Job of 100,000 pods
   burst      memory that a burst of pods leaves behind
   roles      idle cost of each role"
-name=suite
+name=suite package=kijabi
 if [[ ${1:--} != -* ]]; then
     name=$1
     shift
@@ -25,7 +26,8 @@ elif [[ " $*" =~ \ --(only|etcd|kijabi|storage|keys-max|store-gib|clients-max|co
     name=compare
 fi
 case $name in
-    suite | compare | cluster) ;;
+    store | compare) package=kijabi-store ;;
+    suite | cluster) ;;
     requests) command=(scripts/cluster-tests.sh tool request_cost) ;;
     history | idle | start) command=(scripts/cluster-tests.sh tool "${name}_cost") ;;
     failover) command=(scripts/cluster-tests.sh tool failover) ;;
@@ -41,8 +43,8 @@ esac
 scripts/install.sh build bench
 source scripts/env.sh
 if [ -z "${KIJABI_BINARY:-}" ]; then
-    cargo build --release --locked -p kijabi
-    KIJABI_BINARY=$CARGO_TARGET_DIR/release/kijabi
+    cargo build --release --locked -p "$package"
+    KIJABI_BINARY=$CARGO_TARGET_DIR/release/$package
 fi
 KIJABI_BINARY=$(realpath "$KIJABI_BINARY")
 export KIJABI_BINARY
@@ -56,6 +58,10 @@ case $name in
         done
         [[ " $*" = *" --markdown"* ]] || set -- "--markdown=${out:-target/bench}/report.md" "$@"
         command=("$KIJABI_BINARY" --log=warn bench suite)
+        ;;
+    store)
+        [[ " $*" = *" --out"* ]] || set -- --out=target/bench "$@"
+        command=("$KIJABI_BINARY" --log=warn bench store)
         ;;
     compare | cluster) command=("$KIJABI_BINARY" --log=warn bench "$name") ;;
     *) scripts/install.sh run test && scripts/clients.sh ;;

@@ -9,7 +9,7 @@ use futures::future::LocalBoxFuture;
 use kijabi_common::rng;
 use kijabi_store_bench::load::Common;
 use kijabi_store_bench::load::scenario::ApiServer;
-use kijabi_store_bench::suite::{Kubernetes, Metric, Run, Sample, Section, Side};
+use kijabi_store_bench::suite::{Kubernetes, Metric, Options, Run, Sample, Section, Side};
 use tempfile::TempDir;
 
 use crate::apiserver::config_maps;
@@ -25,6 +25,15 @@ const GENERATOR_SHARE: f64 = 0.5;
 pub(crate) struct Sections;
 
 impl Kubernetes for Sections {
+    fn peers(&self, options: &Options, section: Section) -> &'static [&'static str] {
+        match section {
+            Section::Cluster if options.kubernetes_rounds > 0 => &PEER_PROGRAMS,
+            Section::Ingress => &["nginx"],
+            Section::Dns => &["coredns"],
+            _ => &[],
+        }
+    }
+
     fn measure<'a>(&self, run: &'a mut Run<'_>, section: Section) -> LocalBoxFuture<'a, ()> {
         match section {
             Section::Cluster => rollouts(run).boxed_local(),

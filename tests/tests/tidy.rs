@@ -149,6 +149,30 @@ fn crates_use_only_what_they_may() {
     }
 }
 
+/// Cargo.lock also lists what tests and benches need, so this holds for them, too.
+#[test]
+fn the_stores_program_compiles_no_kubernetes_crate() {
+    let lock = fs::read_to_string(root().join("Cargo.lock")).expect("the lock file");
+    let (mut reached, mut pending) = (BTreeSet::new(), vec!["kijabi-store"]);
+    while let Some(name) = pending.pop() {
+        if reached.insert(name) {
+            let head = format!("\nname = \"{name}\"\n");
+            let packages = lock.split("[[package]]").filter(|it| it.starts_with(&head));
+            let lines = packages.flat_map(str::lines).filter_map(|it| it.strip_prefix(" \""));
+            pending.extend(lines.filter_map(|it| it.split([' ', '"']).next()));
+        }
+    }
+    assert!(reached.contains("openraft") && reached.contains("criterion"), "{reached:?}");
+    let manifests = ["controlplane", "agent"].map(|it| files(&root().join(it), "Cargo.toml"));
+    let above: String = manifests.concat().iter().flat_map(fs::read_to_string).collect();
+    for name in reached {
+        let is_kubernetes = name.starts_with("kube")
+            || name.starts_with("k8s")
+            || above.contains(&format!("[package]\nname = \"{name}\""));
+        assert!(!is_kubernetes, "store/cli depends on {name}");
+    }
+}
+
 #[test]
 fn every_source_file_says_what_it_owns() {
     for (name, text) in sources() {

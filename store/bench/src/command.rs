@@ -21,6 +21,8 @@ pub struct Line {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
+    /// Measure puts, gets and watches beside an etcd, or of two running stores; takes a few minutes.
+    Store(suite::StoreAlone),
     /// Measure store, cluster, ingress and DNS beside their peers, and write a report.
     Suite(suite::Options),
     /// Compare two results of the suite. Fails if a figure is worse by more than the noise.
@@ -48,6 +50,7 @@ impl Command {
         Box::pin(async move {
             let Shared { common, store } = shared;
             match self {
+                Self::Store(options) => options.run(&common, &store).await,
                 Self::Suite(options) => suite::run(&options, &common, &store, kubernetes).await,
                 Self::Diff(files) => files.run(&common),
                 Self::Load(workload) => {
@@ -56,6 +59,11 @@ impl Command {
                 }
                 Self::Compare(compare) => {
                     unused_flags::warn("compare", |_| false);
+                    if unused_flags::is_given("endpoints") {
+                        eprintln!(
+                            "to compare running stores: bench store --endpoints A --beside B"
+                        );
+                    }
                     interrupt::or_signal(suite::sweeps::compare(&compare)).await
                 }
             }

@@ -19,6 +19,7 @@ mod servers;
 pub mod stats;
 #[doc(hidden)]
 pub mod suite;
+mod table;
 
 #[doc(hidden)]
 pub use command::Line;

@@ -281,7 +281,7 @@ impl Cluster {
         Ok(seconds)
     }
 
-    async fn leader(&self) -> anyhow::Result<usize> {
+    pub(crate) async fn leader(&self) -> anyhow::Result<usize> {
         let probe = Probe::new(self.endpoints())?;
         for member in 0..self.members.len() {
             if probe.is_leader(member).await? {

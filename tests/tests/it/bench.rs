@@ -11,13 +11,14 @@ fn a_comparison_with_etcd_ends_in_a_table_and_charts() {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().join("bench");
     for only in ["put, ", "70 %", "10000 keys"] {
-        process::succeed(
+        let printed = process::succeed(
             Command::new(process::kijabi())
                 .args(["--log=warn", "bench", "compare", "--rounds=1", "--members=1"])
                 .args(["--storage=tmpfs", "--each=1s", "--clients-max=8", "--keys-max=10000"])
                 .arg(format!("--only={only}"))
                 .arg(format!("--out={}", out.join(only).display())),
         );
+        assert!(printed.starts_with("etcd Version: ") && printed.contains(" ratio "), "{printed}");
     }
     for (only, load, unit) in [
         ("put, ", "put, 8 clients", "/s"),

@@ -61,6 +61,7 @@ fn each_section_is_reported_and_a_peer_that_fails_is_named() {
     let cluster = "6 applications on 3 nodes";
     for (section, name, failed) in [
         ("store of 1", "1 client: puts a second", None),
+        ("store of 1", "1,000 clients: gets a second", None),
         ("store of 1", "at 50 % of etcd's peak: p99 from a put to its event, ms", None),
         (cluster, "pods Ready a second", Some("Kubernetes")),
         (cluster, "update: CPU a pod, ms", Some("Kubernetes")),

@@ -25,6 +25,19 @@ pub fn warn(command: &str, applies: impl Fn(&str) -> bool) {
     }
 }
 
+/// Copies of the shared flags for a subcommand, whose help then lists only those that apply. clap
+/// passes a global flag down unless the subcommand has one of that name.
+pub(crate) fn hide_others(applies: impl Fn(&str) -> bool) -> Vec<clap::Arg> {
+    /// After the subcommand's own flags.
+    const DISPLAY_ORDER: usize = 100;
+    let shared = Shared::augment_args(clap::Command::new("bench"));
+    let copy = |flag: &clap::Arg| {
+        let is_hidden = flag.is_hide_set() || !flag.get_long().is_some_and(&applies);
+        flag.clone().hide(is_hidden).display_order(DISPLAY_ORDER)
+    };
+    shared.get_arguments().map(copy).collect()
+}
+
 /// Whether the command line has this flag, even if with its default value.
 pub(crate) fn is_given(flag: &str) -> bool {
     has(&arguments(), flag)

@@ -1,6 +1,5 @@
 //! `kijabi bench diff`: which figures of two results differ by more than their noise.
 
-use std::fmt::Write as _;
 use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
@@ -10,6 +9,7 @@ use serde::Serialize;
 use super::results::{FORMAT, Figure, Results, number, range};
 use crate::load::{Common, unused_flags};
 use crate::stats::median;
+use crate::table::{Table, for_stdout};
 
 /// Fewer rounds do not show the noise.
 const ROUNDS_MIN: usize = 3;
@@ -19,6 +19,7 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Arguments of `kijabi bench diff`.
 #[derive(Clone, Debug, clap::Args)]
+#[command(args = unused_flags::hide_others(is_used))]
 pub struct Diff {
     /// The JSON file of the earlier run.
     before: PathBuf,
@@ -34,6 +35,7 @@ enum Verdict {
     Noise,
     TooFewRounds,
     OtherMachine,
+    OtherRate,
     Missing,
 }
 
@@ -50,20 +52,27 @@ struct Row<'a> {
 
 impl Diff {
     pub(crate) fn run(&self, common: &Common) -> anyhow::Result<()> {
-        unused_flags::warn("diff", |flag| flag == "json");
+        unused_flags::warn("diff", is_used);
         let (before, after) = (read(&self.before)?, read(&self.after)?);
         let rows = compare(&before, &after);
         anyhow::ensure!(
             rows.iter().any(|it| it.verdict != Verdict::Missing),
             "the two results have no figure in common"
         );
-        let text =
-            if common.json { serde_json::to_string_pretty(&rows)? + "\n" } else { table(&rows) };
+        let text = if common.json {
+            serde_json::to_string_pretty(&rows)? + "\n"
+        } else {
+            for_stdout(&table(&rows))
+        };
         std::io::stdout().write_all(text.as_bytes())?;
         let worse = rows.iter().filter(|it| it.verdict == Verdict::Worse).count();
         anyhow::ensure!(worse == 0, "{worse} of {} figures are worse", rows.len());
         Ok(())
     }
+}
+
+fn is_used(shared_flag: &str) -> bool {
+    shared_flag == "json"
 }
 
 fn read(path: &Path) -> anyhow::Result<Results> {
@@ -96,9 +105,15 @@ fn compare<'a>(before: &'a Results, after: &'a Results) -> Vec<Row<'a>> {
             has_same_peers && one == other && ratios.iter().all(|it| it.len() >= ROUNDS_MIN);
         let own = pair.map(|it| it.map(|it| it.ours.values.clone()).unwrap_or_default());
         let [old, new] = if is_ratio { ratios } else { own };
+        // The offered rates are shares of a peak, and each run has its own.
+        let has_other_rate = matches!(
+            pair.map(|it| it.and_then(Figure::offered)),
+            [Some(old), Some(new)] if (new - old).abs() > old * CHANGE_MIN
+        );
         let verdict = match verdict(&old, &new, figure.meaning.higher_is_better) {
             Verdict::Missing => Verdict::Missing,
             _ if !is_ratio && before.machine != after.machine => Verdict::OtherMachine,
+            _ if !is_ratio && has_other_rate => Verdict::OtherRate,
             verdict => verdict,
         };
         let (section, figure) = (&figure.section, &figure.meaning.name);
@@ -127,15 +142,15 @@ fn verdict(before: &[f64], after: &[f64], higher_is_better: bool) -> Verdict {
     }
 }
 
-fn table(rows: &[Row<'_>]) -> String {
-    let mut text = "| figure | before | after | verdict |\n|---|---|---|---|\n".to_owned();
+fn table(rows: &[Row<'_>]) -> Table {
+    let mut table = Table::new(["figure", "before", "after", "verdict"]);
     for row in rows {
         let kind = if row.is_ratio { " (ratio)" } else { "" };
         let [before, after] = [row.before, row.after].map(|it| it.map(number).unwrap_or_default());
         let (Row { section, figure, .. }, verdict) = (row, <&str>::from(row.verdict));
-        let _ = writeln!(text, "| {section}: {figure}{kind} | {before} | {after} | {verdict} |");
+        table.row(format!("{section}: {figure}{kind}"), [before, after, verdict.to_owned()]);
     }
-    text
+    table
 }
 
 impl From<Verdict> for &str {
@@ -146,6 +161,7 @@ impl From<Verdict> for &str {
             Verdict::Noise => "within the noise",
             Verdict::TooFewRounds => "too few rounds",
             Verdict::OtherMachine => "not comparable: another machine",
+            Verdict::OtherRate => "not comparable: another offered rate",
             Verdict::Missing => "in one result only",
         }
     }
@@ -171,6 +187,25 @@ mod tests {
             assert_eq!(verdict(&before, after, true), expected, "{after:?}");
         }
         assert_eq!(verdict(&before, &[80.0, 82.0, 79.0], false), Verdict::Better);
+    }
+
+    #[test]
+    fn latencies_are_compared_only_at_the_same_offered_rate() {
+        let results = |offered: f64, p99: f64| {
+            let mut results = Results::new();
+            for _ in 0..ROUNDS_MIN {
+                let mut sample = Sample::cost("at 50 % of its peak", p99);
+                sample.meaning.point = Some(("p99".into(), offered));
+                results.add("store", Side::Ours, "", vec![sample]);
+            }
+            results
+        };
+        for (offered, expected) in [(1_020.0, Verdict::Worse), (2_000.0, Verdict::OtherRate)] {
+            assert_eq!(
+                compare(&results(1_000.0, 1.0), &results(offered, 2.0))[0].verdict,
+                expected
+            );
+        }
     }
 
     #[test]

@@ -51,26 +51,13 @@ impl Run<'_> {
         members: usize,
         etcd: Option<&Program>,
     ) {
-        let (filters, rounds) = (&self.options.loads, self.options.load_rounds);
-        let is_wanted = |it: &&Scenario| {
-            filters.is_empty() || filters.iter().any(|text| is_named(text, group, it))
-        };
-        let scenarios: Vec<_> = group.scenarios.iter().filter(is_wanted).collect();
+        let (scenarios, rounds) = (self.scenarios_of(group), self.options.load_rounds);
         if scenarios.is_empty() {
             return;
         }
-        let tool = match self.tool(group.needs).await {
-            Ok(tool) => tool,
-            Err(missing) => {
-                return self.problem(format!("{}: not measured: {missing}", group.name));
-            }
-        };
+        let Ok(tool) = self.tool_of(group).await else { return };
         self.progress(group.name);
-        let can_restore = |side| self.store_of(side, etcd).restorer().is_some();
-        let restores = can_restore(Side::Ours) && can_restore(Side::Peer);
-        if group.needs == Needs::Ageing && !restores {
-            self.problem("aged: neither store is restored: etcdutl must be next to etcd".into());
-        }
+        let restores = group.needs == Needs::Ageing && self.can_restore(etcd);
         let mut failures = BTreeMap::new();
         self.in_turns(section, rounds, etcd.map(|_| ("etcd", rounds)), async |run, side| {
             let program = run.store_of(side, etcd);
@@ -102,7 +89,40 @@ impl Run<'_> {
         }
     }
 
-    /// The other program that a group needs.
+    pub(super) async fn name_missing_tools(&mut self) {
+        let etcd = self.peer("etcd").await.map(Program::etcd);
+        for group in GROUPS {
+            if self.scenarios_of(group).is_empty() {
+                continue;
+            }
+            let _ = self.tool_of(group).await;
+            if group.needs == Needs::Ageing && !self.can_restore(etcd.as_ref()) {
+                self.problem(
+                    "aged: neither store is restored: etcdutl must be next to etcd".into(),
+                );
+            }
+        }
+    }
+
+    /// Those that `--loads` selects.
+    fn scenarios_of(&self, group: &Group) -> Vec<&'static Scenario> {
+        let filters = &self.options.loads;
+        let is_wanted = |it: &&Scenario| {
+            filters.is_empty() || filters.iter().any(|text| is_named(text, group, it))
+        };
+        group.scenarios.iter().filter(is_wanted).collect()
+    }
+
+    fn can_restore(&self, etcd: Option<&Program>) -> bool {
+        [Side::Ours, Side::Peer].iter().all(|it| self.store_of(*it, etcd).restorer().is_some())
+    }
+
+    /// The other program that a group needs. A missing one is listed as a problem in the report.
+    async fn tool_of(&mut self, group: &Group) -> Result<Option<PathBuf>, &'static str> {
+        let tool = self.tool(group.needs).await;
+        tool.inspect_err(|missing| self.problem(format!("{}: not measured: {missing}", group.name)))
+    }
+
     async fn tool(&mut self, needs: Needs) -> Result<Option<PathBuf>, &'static str> {
         match needs {
             Needs::Nothing | Needs::Ageing | Needs::Tls => Ok(None),

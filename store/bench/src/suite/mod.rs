@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! store.rs, loads.rs               the store's sections; those of a cluster come from `Kubernetes`
+//! store_alone.rs                   `bench store`, which runs only the first of them
 //! sweeps/                          a further one, which `bench compare` runs alone
 //! peers.rs, hardware.rs            the programs that are found; the machine and its disk
 //! regression.rs                    the verdict beside an earlier release
@@ -17,6 +18,7 @@ mod peers;
 mod regression;
 mod results;
 mod store;
+mod store_alone;
 mod summary;
 pub mod sweeps;
 
@@ -34,12 +36,14 @@ use tempfile::TempDir;
 pub use self::diff::Diff;
 pub use self::results::{Metric, Sample, Side};
 use self::results::{PREVIOUS, Results};
+pub use self::store_alone::StoreAlone;
 use self::summary::Summary;
 use crate::load::args::duration;
 use crate::load::scenario::ApiServer;
 use crate::load::usage::other_programs_cpu_s;
 use crate::load::{Common, unused_flags};
-use crate::servers::version_of;
+use crate::servers::{Program, version_of};
+use crate::table::for_stdout;
 
 /// The share of the machine that other programs and the kernel may use without a warning.
 const OTHERS_SHARE_MAX: f64 = 0.15;
@@ -136,6 +140,9 @@ fn length(text: &str) -> Result<Duration, String> {
 
 /// The parts of the suite that need a Kubernetes client.
 pub trait Kubernetes {
+    /// The programs that `measure` looks for.
+    fn peers(&self, options: &Options, section: Section) -> &'static [&'static str];
+
     /// Runs the section `cluster`, `growth`, `ingress` or `dns`.
     fn measure<'a>(&self, run: &'a mut Run<'_>, section: Section) -> LocalBoxFuture<'a, ()>;
 
@@ -175,6 +182,8 @@ pub struct Run<'a> {
     results: Results,
     /// Whether Kijabi, its previous release or the store of `--endpoints` failed in a section.
     has_failed: bool,
+    /// Whether the run is pointless without its peer, so that a failure of that counts, too.
+    needs_peer: bool,
     /// The section of each turn that other programs disturbed, and the cores that they used.
     pub disturbed: Vec<(String, f64)>,
 }
@@ -198,7 +207,7 @@ pub(crate) async fn run(
     );
     let mut run = Run { kubernetes, ..Run::new(options, common)? };
     if is_remote {
-        run.remote_store(store).await?;
+        run.remote_stores(store, &[]).await?;
     } else {
         crate::interrupt::or_signal(run.sections()).await?;
         run.warn_of_other_programs();
@@ -207,7 +216,7 @@ pub(crate) async fn run(
     for text in &slower {
         run.problem(text.clone());
     }
-    run.report()?;
+    run.report(&(for_stdout(&Summary::of(&run.results)) + &for_stdout(&run.results)))?;
     anyhow::ensure!(slower.is_empty(), "slower than {PREVIOUS}; see the problems in the report");
     anyhow::ensure!(!run.has_failed, "a measurement failed; see the problems in the report");
     Ok(())
@@ -220,12 +229,8 @@ fn warn_of_unused_flags(options: &Options, is_remote: bool) {
     let has_cluster = has(Section::Cluster) || has(Section::Growth);
     unused_flags::warn("suite", |flag| match flag {
         "json" | "quiet" => true,
-        "val-size" | "threads" => has_store,
         "seed" => has_store || has(Section::Loads),
-        "endpoints" | "cacert" | "cert" | "key" | "server-pid" => is_remote,
-        "user" | "password" | "insecure-skip-tls-verify" => is_remote,
-        "dial-timeout" | "command-timeout" => is_remote,
-        _ => false,
+        _ => has_store && store::uses_flag(flag, is_remote),
     });
     for (flag, applies) in [
         ("peers", !is_remote),
@@ -267,11 +272,13 @@ impl<'a> Run<'a> {
             began,
             results,
             has_failed: false,
+            needs_peer: false,
             disturbed,
         })
     }
 
-    async fn sections(&mut self) -> anyhow::Result<()> {
+    /// Notes the versions and the disk of a run on this machine.
+    async fn note_conditions(&mut self) -> anyhow::Result<()> {
         let version = version_of(&self.program, "--version").await;
         self.results.versions.insert("Kijabi".into(), version);
         if let Some(path) = &self.options.previous {
@@ -285,9 +292,18 @@ impl<'a> Run<'a> {
         if cfg!(debug_assertions) {
             self.problem("this is not a release build, so the figures say little".into());
         }
+        Ok(())
+    }
+
+    async fn sections(&mut self) -> anyhow::Result<()> {
+        self.note_conditions().await?;
+        self.name_missing_peers().await;
         for section in &self.options.sections {
             match section {
-                Section::Store => self.store().await,
+                Section::Store => {
+                    let etcd = self.peer("etcd").await.map(Program::etcd);
+                    self.store(etcd).await;
+                }
                 Section::Loads => self.loads().await,
                 Section::Sweeps => self.sweeps().await?,
                 Section::Cluster | Section::Growth | Section::Ingress | Section::Dns => {
@@ -333,7 +349,7 @@ impl<'a> Run<'a> {
                     Err(error) => {
                         self.problem(format!("{section}: {name} failed: {error:#}"));
                         self.results.discard(side, |at, _| at >= first_figure);
-                        if side == Side::Ours || previous.is_some() {
+                        if side == Side::Ours || previous.is_some() || self.needs_peer {
                             self.has_failed = true;
                             return;
                         }
@@ -388,8 +404,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Writes both files under new names, and prints the figures.
-    fn report(&self) -> anyhow::Result<()> {
+    /// Writes both files under new names, and prints `text` or the JSON.
+    fn report(&self, text: &str) -> anyhow::Result<()> {
         let json = serde_json::to_string_pretty(&self.results)? + "\n";
         let stem = self.options.out.join(self.results.date.replace(':', ""));
         for (extension, text) in [("json", &json), ("html", &html::report(&self.results)?)] {
@@ -397,9 +413,9 @@ impl<'a> Run<'a> {
             write_new(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
             self.progress(&path.display().to_string());
         }
-        let tables = format!("{}{}", Summary::of(&self.results), self.results);
-        std::io::stdout().write_all(if self.common.json { &json } else { &tables }.as_bytes())?;
+        std::io::stdout().write_all(if self.common.json { &json } else { text }.as_bytes())?;
         let Some(path) = &self.options.markdown else { return Ok(()) };
+        let tables = format!("{}{}", Summary::of(&self.results), self.results);
         let Results { date, command, machine, versions, .. } = &self.results;
         let versions = versions.values().map(String::as_str).collect::<Vec<_>>().join("; ");
         let page = format!(

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::Run;
 use super::results::{PREVIOUS, Side};
+use super::{Run, Section};
 use crate::servers::{Program, version_of};
 
 /// The program of this name in `PATH`.
@@ -14,7 +14,35 @@ pub(super) fn installed(name: impl AsRef<Path>) -> Option<PathBuf> {
         .find(|it| it.is_absolute() && it.is_file())
 }
 
+/// The version of the etcd that a command cannot do without.
+pub(super) async fn required_etcd(program: &Path) -> anyhow::Result<String> {
+    let version = version_of(program, "--version").await;
+    anyhow::ensure!(
+        !version.is_empty(),
+        "cannot start {}, so there is nothing to compare with: install etcd, or give its path with --etcd",
+        program.display()
+    );
+    Ok(version)
+}
+
 impl Run<'_> {
+    /// Warns of all that the sections will lack, before the first of them takes minutes.
+    pub(super) async fn name_missing_peers(&mut self) {
+        for &section in &self.options.sections {
+            let names: &[&str] = match (section, self.kubernetes) {
+                (Section::Store | Section::Loads | Section::Sweeps, _) => &["etcd"],
+                (_, Some(kubernetes)) => kubernetes.peers(self.options, section),
+                (_, None) => &[],
+            };
+            for name in names {
+                self.peer(name).await;
+            }
+            if section == Section::Loads {
+                self.name_missing_tools().await;
+            }
+        }
+    }
+
     /// The kijabi program of a side.
     pub fn kijabi(&self, side: Side) -> &Path {
         self.previous.as_ref().filter(|_| side == Side::Peer).unwrap_or(&self.program)

@@ -8,10 +8,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::load::unused_flags;
 use crate::stats::median;
+use crate::table::Table;
 
 pub(super) const FORMAT: u32 = 1;
 /// The key in `versions` of a store that was given with `--endpoints`.
 pub(super) const REMOTE: &str = "the store";
+/// The same for the store of `--beside`.
+pub(super) const BESIDE: &str = "the other store";
 /// The name of the program of `--previous`.
 pub(super) const PREVIOUS: &str = "the previous release";
 pub(super) const GENERATOR_NOTE: &str = "the load generator was the limit";
@@ -44,6 +47,9 @@ pub(super) struct Meaning {
     /// For a point of a chart of latency: its title, and the offered puts a second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) point: Option<(String, f64)>,
+    /// The offered gets a second, for their latency.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) offered_gets: Option<f64>,
     /// For a figure of the summary: its load, and what it says of that.
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     pub(super) load: Option<String>,
@@ -164,6 +170,11 @@ impl Figure {
         self.meaning.load.as_deref()
     }
 
+    /// For a latency, the operations a second that both sides were offered.
+    pub(super) fn offered(&self) -> Option<f64> {
+        self.meaning.point.as_ref().map(|it| it.1).or(self.meaning.offered_gets)
+    }
+
     pub(super) fn is_generator_bound(&self) -> bool {
         self.ours.is_generator_bound || self.peer.is_generator_bound
     }
@@ -208,16 +219,16 @@ pub(super) fn number(value: f64) -> String {
     format!("{value:.decimals$}")
 }
 
-/// Tables in Markdown.
+/// A [`Table`] for each section.
 impl fmt::Display for Results {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for figures in self.sections() {
             let (section, peer) = (&figures[0].section, peer_of(figures).unwrap_or("no peer"));
-            writeln!(f, "| {section} | {} | {peer} | ratio | range |", self.subject())?;
-            writeln!(f, "|---|---|---|---|---|")?;
+            let mut table = Table::new([section.as_str(), self.subject(), peer, "ratio", "range"]);
             for figure in figures {
-                writeln!(f, "| {} | {} |", figure.meaning.name, figure.cells().join(" | "))?;
+                table.row(&figure.meaning.name, figure.cells());
             }
+            fmt::Display::fmt(&table, f)?;
             writeln!(f)?;
         }
         if self.figures.iter().any(Figure::is_generator_bound) {

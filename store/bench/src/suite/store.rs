@@ -1,4 +1,4 @@
-//! The store's section: throughput of puts and watches, then latency against offered load.
+//! The store's section: throughput of puts, gets and watches, then latency against offered load.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -9,16 +9,19 @@ use kijabi_common::clock;
 use kijabi_store_flags::StoreFlags;
 
 use super::Run;
-use super::results::{Metric, REMOTE, Sample, Side};
+use super::results::{BESIDE, Metric, REMOTE, Sample, Side};
 use crate::load::guest::Guest;
 use crate::load::probe::Probe;
 use crate::load::report::Extra;
 use crate::load::usage::{ended_children_cpu_s, settle, status_kib, total_cpu_s};
-use crate::load::{self, Bench, Common, Report};
+use crate::load::{self, Bench, Common, Report, Workload};
 use crate::servers::{Cluster, Program, Settings};
 
 /// The offered loads, in per cent of the peak.
 const SHARES: [u32; 4] = [25, 50, 75, 100];
+const SHARE_OF_GETS: u32 = 50;
+/// Linearizable gets of the keys that an earlier load has written.
+const MANY_GETS: &str = "range --filled --clients=1000 --conns=100";
 /// How long a store on other machines may take to answer a single call.
 const CALL_MAX: Duration = Duration::from_secs(5);
 /// How long etcd's load generator may take, in lengths of a load.
@@ -41,92 +44,167 @@ struct Throughput {
     is_generator_bound: bool,
 }
 
-/// The peak put rate that the offered loads are fractions of, and the peer if that reached it.
-type Peak = Option<(f64, Option<&'static str>)>;
+/// The peaks that the offered loads are fractions of. The first turn sets them for all others.
+#[derive(Clone, Copy)]
+struct Peaks {
+    puts: f64,
+    gets: f64,
+    /// The peer, if that reached them.
+    whose: Option<&'static str>,
+}
+
+/// Whether the shared flag of this name has an effect on this section.
+pub(super) fn uses_flag(flag: &str, is_remote: bool) -> bool {
+    match flag {
+        "json" | "quiet" | "val-size" | "threads" | "seed" => true,
+        "endpoints" | "cacert" | "cert" | "key" | "server-pid" => is_remote,
+        "user" | "password" | "insecure-skip-tls-verify" => is_remote,
+        "dial-timeout" | "command-timeout" => is_remote,
+        _ => false,
+    }
+}
 
 impl Run<'_> {
-    pub(super) async fn store(&mut self) {
-        let etcd = self.peer("etcd").await.map(Program::etcd);
+    pub(super) async fn store(&mut self, etcd: Option<Program>) {
         let generator = self.given("benchmark");
         let under = if generator.is_some() { ", under etcd's benchmark" } else { "" };
         for &members in &self.options.members {
+            if self.needs_peer && self.has_failed {
+                return;
+            }
             let section = format!("store of {members}{under}");
             let peer = etcd.is_some().then_some(("etcd", self.options.rounds));
-            let mut peak = None;
+            let mut peaks = None;
             self.in_turns(&section, self.options.rounds, peer, async |run, side| {
                 let program = run.store_of(side, etcd.as_ref());
                 let cluster =
                     Cluster::start(&program, run.data.path(), Settings::of(members.into())).await?;
-                let common = cluster.access(run.common);
+                let mut common = cluster.access(run.common);
+                // A single client then meets the same role in both stores.
+                common.endpoints.rotate_left(cluster.leader().await?);
                 let (each, generator) = (run.options.each, generator.as_deref());
                 let store = StoreFlags::default();
                 Target { common, store, each, guest: None, generator }
-                    .measure((side == Side::Peer).then(|| run.peer_of_store()), &mut peak)
+                    .measure((side == Side::Peer).then(|| run.peer_of_store()), &mut peaks)
                     .await
             })
             .await;
         }
     }
 
-    /// Measures the store of `--endpoints`, and deletes the run's keys however that ends.
-    pub(super) async fn remote_store(&mut self, store: &StoreFlags) -> anyhow::Result<()> {
-        let probe = Probe::of(self.common, store).await?;
-        let status = tokio::time::timeout(CALL_MAX, probe.status(0)).await;
-        let status = status.unwrap_or_else(|late| Err(late.into()));
-        let status =
-            status.with_context(|| format!("cannot reach {}", self.common.endpoints[0]))?;
-        self.results.versions.insert(REMOTE.into(), format!("etcd API {}", status.version));
-        let guest = Guest::enter(self.common, store).await?;
-        self.progress(&format!("writing keys under {}", guest.prefix));
-        let (common, each) = (self.common.clone(), self.options.each);
-        let target =
-            Target { common, store: store.clone(), each, guest: Some(&guest), generator: None };
-        let mut peak = None;
-        let measured = crate::interrupt::or_signal(async {
-            let turn = async |_: &Self, _| target.measure(None, &mut peak).await;
-            self.in_turns("store at --endpoints", self.options.rounds, None, turn).await;
+    /// Measures the store of `--endpoints`, in turns with the one at `beside` if there is one. Deletes
+    /// the run's keys however that ends.
+    pub(super) async fn remote_stores(
+        &mut self,
+        store: &StoreFlags,
+        beside: &[String],
+    ) -> anyhow::Result<()> {
+        let mut stores = vec![(REMOTE, self.common.clone())];
+        if !beside.is_empty() {
+            let (endpoints, server_pid) = (beside.to_vec(), Vec::new());
+            stores.push((BESIDE, Common { endpoints, server_pid, ..self.common.clone() }));
+        }
+        let mut guests = Vec::new();
+        for (name, common) in &stores {
+            let version = api_version(common, store).await?;
+            self.results.versions.insert((*name).into(), format!("etcd API {version}"));
+            let guest = Guest::enter(common, store).await?;
+            self.progress(&format!("writing keys under {}", guest.prefix));
+            guests.push(guest);
+        }
+        let (rounds, each, mut peaks) = (self.options.rounds, self.options.each, None);
+        let turn = async |_: &Self, side: Side| {
+            let at = usize::from(side == Side::Peer);
+            let (common, guest) = (stores[at].1.clone(), Some(&guests[at]));
+            Target { common, store: store.clone(), each, guest, generator: None }
+                .measure((side == Side::Peer).then_some(BESIDE), &mut peaks)
+                .await
+        };
+        let peer = (!beside.is_empty()).then_some((BESIDE, rounds));
+        let measuring = crate::interrupt::or_signal(async {
+            self.in_turns("store at --endpoints", rounds, peer, turn).await;
             Ok(())
         });
-        let measured = measured.await;
-        guest.leave(self.common, store, measured).await
+        let mut measured = measuring.await;
+        for (guest, (_, common)) in guests.into_iter().zip(&stores) {
+            measured = guest.leave(common, store, measured).await;
+        }
+        measured
     }
+}
+
+/// The version of the store's API. Fails unless every endpoint answers.
+async fn api_version(common: &Common, store: &StoreFlags) -> anyhow::Result<String> {
+    let (probe, mut version) = (Probe::of(common, store).await?, String::new());
+    for (member, endpoint) in common.endpoints.iter().enumerate().rev() {
+        let status = tokio::time::timeout(CALL_MAX, probe.status(member)).await;
+        let status = status.unwrap_or_else(|late| Err(late.into()));
+        version = status.with_context(|| format!("cannot reach {endpoint}"))?.version;
+    }
+    Ok(version)
 }
 
 impl Target<'_> {
     async fn measure(
         &self,
         peer: Option<&'static str>,
-        peak: &mut Peak,
+        peaks: &mut Option<Peaks>,
     ) -> anyhow::Result<Vec<Sample>> {
         let mut samples = Vec::new();
-        let is_local = !self.common.server_pid.is_empty();
         let memory = |name: &str| {
-            let kib = self.common.server_pid.iter().map(|pid| status_kib(*pid, "VmRSS:")).max()?;
-            Some(Sample::cost(format!("memory of a member {name}, MiB"), kib as f64 / 1_024.0))
+            let kib = self.common.server_pid.iter().map(|pid| status_kib(*pid, "VmRSS:")).max();
+            let mib = kib.filter(|kib| *kib > 0)? as f64 / 1_024.0;
+            Some(Sample::cost(format!("memory of a member {name}, MiB"), mib))
         };
         samples.extend(memory("before"));
         let (one, many) = (self.puts(1, 1).await?, self.puts(1_000, 100).await?);
+        let mut reached = Peaks { puts: many.per_second, gets: 0.0, whose: peer };
+        let mut loads =
+            vec![("1 client", "puts", "a put", one), ("1,000 clients", "puts", "a put", many)];
         if self.generator.is_some() {
             // Only then have both programs got the same number of keys.
             samples.extend(memory("after the puts"));
+        } else {
+            let one = self.throughput("range --clients=1 --conns=1").await?;
+            let many = self.throughput(MANY_GETS).await?;
+            reached.gets = many.per_second;
+            loads.push(("1 client", "gets", "a get", one));
+            loads.push(("1,000 clients", "gets", "a get", many));
         }
-        let (peak, whose) = *peak.get_or_insert((many.per_second, peer));
-        let whose = whose.map_or_else(|| "its".to_owned(), |it| format!("{it}'s"));
-        for (load, what, each, throughput) in [
-            ("1 client", "puts", "a put", one),
-            ("1,000 clients", "puts", "a put", many),
-            ("1,000 watchers", "events", "an event", self.events().await?),
-        ] {
+        loads.push(("1,000 watchers", "events", "an event", self.events().await?));
+        for (load, what, each, throughput) in loads {
             let Throughput { per_second, cpu_us, is_generator_bound } = throughput;
             let name = format!("{load}: {what} a second");
             let title = format!("store of {}: {what}, {load}", self.common.endpoints.len());
             samples
                 .push(Sample::rate(name, per_second, is_generator_bound).of(&title, Metric::Rate));
-            let cpu = Sample::cost(format!("{load}: CPU {each}, µs"), cpu_us);
-            samples.extend(is_local.then(|| cpu.of(&title, Metric::Cpu)));
+            if !self.common.server_pid.is_empty() && cpu_us > 0.0 {
+                let cpu = Sample::cost(format!("{load}: CPU {each}, µs"), cpu_us);
+                samples.push(cpu.of(&title, Metric::Cpu));
+            }
+        }
+        samples.extend(self.latencies(*peaks.get_or_insert(reached)).await?);
+        Ok(samples)
+    }
+
+    async fn latencies(&self, peaks: Peaks) -> anyhow::Result<Vec<Sample>> {
+        let mut samples = Vec::new();
+        let whose = peaks.whose.map_or_else(|| "its".to_owned(), |it| format!("{it}'s"));
+        let rate_at = |share: u32, peak: f64| (peak * f64::from(share) / 100.0).max(1.0).round();
+        let sample = |share: u32, title: &str, p99_us: u64, report: &Report| {
+            let name = format!("at {share} % of {whose} peak: {title}");
+            let is_generator_bound = report.is_generator_bound();
+            Sample { is_generator_bound, ..Sample::cost(name, p99_us as f64 / 1e3) }
+        };
+        if self.generator.is_none() {
+            let rate = rate_at(SHARE_OF_GETS, peaks.gets);
+            let report = self.load(&format!("{MANY_GETS} --rate={rate}")).await?;
+            let mut gets = sample(SHARE_OF_GETS, "p99 of a get, ms", report.latency.p99, &report);
+            gets.meaning.offered_gets = Some(rate);
+            samples.push(gets);
         }
         for share in SHARES {
-            let rate = (peak * f64::from(share) / 100.0).max(1.0).round();
+            let rate = rate_at(share, peaks.puts);
             let line =
                 format!("watch-latency --watchers=1 --clients=1000 --conns=100 --rate={rate}");
             let report = self.load(&line).await?;
@@ -135,11 +213,9 @@ impl Target<'_> {
                 [("of a put", report.latency), ("from a put to its event", events)]
             {
                 let title = format!("p99 {what}, ms");
-                let name = format!("at {share} % of {whose} peak: {title}");
-                let mut sample = Sample::cost(name, latency.p99 as f64 / 1e3);
-                sample.meaning.point = Some((title, rate));
-                sample.is_generator_bound = report.is_generator_bound();
-                samples.push(sample);
+                let mut point = sample(share, &title, latency.p99, &report);
+                point.meaning.point = Some((title, rate));
+                samples.push(point);
             }
         }
         Ok(samples)
@@ -155,7 +231,11 @@ impl Target<'_> {
             );
             return self.generate(generator, &line, total).await;
         }
-        let report = self.load(&format!("put {flags}")).await?;
+        self.throughput(&format!("put {flags}")).await
+    }
+
+    async fn throughput(&self, line: &str) -> anyhow::Result<Throughput> {
+        let report = self.load(line).await?;
         let deferred_us = settle(&self.common.server_pid).await * 1e6 / report.operations as f64;
         let (per_second, cpu_us) = (report.per_second, report.server_cpu_us + deferred_us);
         Ok(Throughput { per_second, cpu_us, is_generator_bound: report.is_generator_bound() })
@@ -186,12 +266,13 @@ impl Target<'_> {
     /// One load of this program's own generator. It is repeated for longer if nothing finished in time.
     async fn load(&self, line: &str) -> anyhow::Result<Report> {
         let Bench { common: parsed, workload } = Bench::parse(line.split(' '))?;
+        let has_few_keys = self.guest.is_some() || matches!(workload, Workload::Range(_));
         let common = Common {
             clients: parsed.clients,
             conns: parsed.conns,
             rate: parsed.rate,
             key_size: parsed.key_size,
-            keys: if self.guest.is_some() { parsed.keys } else { 100_000_000 },
+            keys: if has_few_keys { parsed.keys } else { 100_000_000 },
             warm_up: self.each / 4,
             maintenance: false,
             quiet: true,

@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::results::{Figure, Metric, Results, number, range};
 use crate::stats::median;
+use crate::table::Table;
 
 /// A load is behind if a ratio is worse than 1 by more than this.
 const TOLERANCE: f64 = 0.1;
@@ -133,23 +134,20 @@ fn headline(loads: &[&Load<'_>]) -> String {
     sentences.join(" ")
 }
 
-/// In Markdown.
 impl fmt::Display for Summary<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.loads.is_empty() {
             return Ok(());
         }
         self.headlines.iter().try_for_each(|line| writeln!(f, "{line}\n"))?;
-        writeln!(
-            f,
-            "| Kijabi ÷ peer, the worst first | {} | |",
-            COLUMNS.map(|it| it.1).join(" | ")
-        )?;
-        writeln!(f, "|---|---|---|---|---|---|")?;
+        let columns = COLUMNS.map(|it| it.1);
+        let mut table =
+            Table::new([&["Kijabi ÷ peer, the worst first"][..], &columns, &[""]].concat());
         for load in &self.loads {
             let verdict = load.failure().unwrap_or(if load.is_behind() { "behind" } else { "" });
-            writeln!(f, "| {} | {} | {verdict} |", load.name, load.cells().join(" | "))?;
+            table.row(load.name, load.cells().into_iter().chain([verdict.to_owned()]));
         }
+        fmt::Display::fmt(&table, f)?;
         writeln!(f, "\n{RULE}\n")
     }
 }

@@ -7,6 +7,7 @@ mod growth;
 mod loads;
 mod report;
 
+use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::Context as _;
@@ -17,12 +18,13 @@ use self::report::{Measurements, Record, Setup};
 use super::{Options, Run, defaults};
 use crate::compare::{Compare, Storage};
 use crate::load::Bench;
-use crate::servers::{Cluster, Program, Settings, version_of};
+use crate::servers::{Cluster, Program, Settings};
 
 /// The fraction of the peak that `{rate}` stands for.
 const SHARE_OF_PEAK: f64 = 0.7;
 
 pub async fn compare(args: &Compare) -> anyhow::Result<()> {
+    let version = super::peers::required_etcd(&args.etcd).await?;
     // A bare name is looked up in PATH.
     let program = args.kijabi.as_ref().map(|path| {
         let is_bare = path.components().count() == 1;
@@ -31,7 +33,8 @@ pub async fn compare(args: &Compare) -> anyhow::Result<()> {
     let options = Options { program, out: args.out.clone(), ..defaults()? };
     let common = Bench::parse(["put"])?.common;
     let (mut run, mut measurements) = (Run::new(&options, &common)?, Measurements::default());
-    run.results.versions.insert("etcd".into(), version_of(&args.etcd, "--version").await);
+    run.results.versions.insert("etcd".into(), version);
+    run.needs_peer = true;
     let etcd = Program::etcd(args.etcd.clone());
     for group in groups(args) {
         run.sweep(args, Some(&etcd), group, &mut measurements).await;
@@ -41,7 +44,8 @@ pub async fn compare(args: &Compare) -> anyhow::Result<()> {
     }
     run.warn_of_other_programs();
     eprintln!("{}", args.out.join("report.md").display());
-    Ok(())
+    let tables = format!("{}\n\n{:#}", run.results.versions["etcd"], run.results);
+    Ok(std::io::stdout().write_all(tables.as_bytes())?)
 }
 
 /// A setup, a number of rounds, and loads that share a store.
