@@ -1,6 +1,6 @@
 //! Runs a single load: connect, prepare, warm up, measure, report.
 //!
-//! The warm-up is the same load, unrecorded. Operations that began in it are not recorded either.
+//! The warm-up is the same load, unrecorded.
 
 pub mod args;
 mod budget;

@@ -51,6 +51,17 @@ pub(super) struct Schedule {
     pub(super) interval: Option<f64>,
 }
 
+impl Schedule {
+    /// An open loop measures what was due in time, and a closed loop what ended in time. Asking for
+    /// both would lose an operation of each client, which weighs most on the slower store.
+    fn measures(&self, due: Instant, ended: Instant) -> bool {
+        if self.interval.is_some() {
+            return due >= self.measure_from;
+        }
+        ended >= self.measure_from && self.until.is_none_or(|until| ended <= until)
+    }
+}
+
 /// The counters of all workers.
 #[derive(Debug)]
 pub(super) struct Counters {
@@ -383,11 +394,7 @@ impl Worker {
         // A stream may also end between two operations.
         let Some(due) = self.slots[at].due.take() else { return };
         self.in_flight -= 1;
-        let recorded = self.schedule.is_some_and(|schedule| {
-            let whole =
-                schedule.interval.is_some() || schedule.until.is_none_or(|until| now <= until);
-            due >= schedule.measure_from && whole
-        });
+        let recorded = self.schedule.is_some_and(|schedule| schedule.measures(due, now));
         match result {
             Ok(()) => {
                 self.idle.push_back(at);
@@ -417,6 +424,16 @@ mod tests {
     struct Line {
         #[command(flatten)]
         common: Common,
+    }
+
+    #[test]
+    fn a_closed_loop_of_slow_operations_has_its_true_rate() {
+        let started = clock::now();
+        let at = |ms: u64| started + Duration::from_millis(ms);
+        let (measure_from, until) = (at(250), Some(at(1_250)));
+        let schedule = Schedule { started, measure_from, until, interval: None };
+        let measured = (0..5).filter(|it| schedule.measures(at(it * 500), at(it * 500 + 500)));
+        assert_eq!(measured.count(), 2, "operations of half a second, for one second");
     }
 
     #[test]

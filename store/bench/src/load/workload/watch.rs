@@ -41,9 +41,10 @@ struct WatchStats {
     sent: AtomicU64,
     created: AtomicUsize,
     measured_from: AtomicU64,
-    /// Events that came while it was measured, and after it.
+    /// The events of those puts that have come.
     events: AtomicU64,
     until: AtomicU64,
+    /// Events that came while it was measured, also those of earlier puts.
     events_in_time: AtomicU64,
     latencies: Latencies,
 }
@@ -101,10 +102,11 @@ impl Client for Watcher {
         let stats = &self.stats;
         let now = now.duration_since(stats.origin).as_nanos() as u64;
         let from = stats.measured_from.load(Ordering::Relaxed);
-        let mut counted = 0;
+        let (mut arrived, mut counted) = (0, 0);
         let response = events::read(bytes, |value| {
             let Some(time) = value.first_chunk::<TIME_BYTES>() else { return };
             let sent = u64::from_be_bytes(*time);
+            arrived += 1;
             if sent >= from {
                 counted += 1;
                 let late = Duration::from_nanos(now.saturating_sub(sent));
@@ -116,9 +118,9 @@ impl Client for Watcher {
         }
         if counted > 0 {
             stats.events.fetch_add(counted, Ordering::Relaxed);
-            if now <= stats.until.load(Ordering::Relaxed) {
-                stats.events_in_time.fetch_add(counted, Ordering::Relaxed);
-            }
+        }
+        if (from..=stats.until.load(Ordering::Relaxed)).contains(&now) {
+            stats.events_in_time.fetch_add(arrived, Ordering::Relaxed);
         }
         Ok(Step::More)
     }
