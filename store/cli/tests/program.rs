@@ -130,14 +130,14 @@ fn two_running_stores_are_offered_the_same_rates_and_keep_no_keys() {
         format!("bench store --rounds=1 --json --endpoints={} --beside={}", ours.url, other.url);
     let results: Value = serde_json::from_str(&succeed(directory.path(), &line)).unwrap();
     let figures = results["figures"].as_array().unwrap();
-    // Neither CPU nor memory: no process was named.
-    assert_eq!(figures.len(), RATES.len() + 9, "{results:#}");
+    let count =
+        |text: &str| figures.iter().filter(|it| it["name"].to_string().contains(text)).count();
+    assert!(RATES.iter().all(|name| count(name) == 1), "{results:#}");
+    assert_eq!([count("CPU"), count("p99"), count("of the other store's peak")], [5, 9, 9]);
     for figure in figures {
         for side in ["ours", "peer"] {
             assert!(figure[side]["values"][0].as_f64() > Some(0.0), "{figure}");
         }
-        let name = figure["name"].as_str().unwrap();
-        assert!(RATES.contains(&name) || name.contains("of the other store's peak"), "{name}");
     }
     for store in [ours, other] {
         let line = format!("kv get / --prefix --limit=1 -wjson --endpoints={}", store.url);

@@ -249,7 +249,7 @@ pub(crate) fn field(path: &str, name: &str) -> Option<u64> {
 }
 
 /// The processes on this machine that listen on the endpoints' ports.
-pub(super) fn local_pids(endpoints: &[String]) -> Vec<u32> {
+pub(crate) fn local_pids(endpoints: &[String]) -> Vec<u32> {
     let ports: BTreeSet<u16> =
         endpoints.iter().filter_map(|endpoint| local_port(endpoint)).collect();
     let inodes: BTreeSet<String> = ["/proc/net/tcp", "/proc/net/tcp6"]

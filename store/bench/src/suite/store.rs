@@ -13,7 +13,7 @@ use super::results::{BESIDE, Metric, REMOTE, Sample, Side};
 use crate::load::guest::Guest;
 use crate::load::probe::Probe;
 use crate::load::report::Extra;
-use crate::load::usage::{ended_children_cpu_s, settle, status_kib, total_cpu_s};
+use crate::load::usage::{ended_children_cpu_s, local_pids, settle, status_kib, total_cpu_s};
 use crate::load::{self, Bench, Common, Report, Workload};
 use crate::servers::{Cluster, Program, Settings};
 
@@ -105,7 +105,10 @@ impl Run<'_> {
             stores.push((BESIDE, Common { endpoints, server_pid, ..self.common.clone() }));
         }
         let mut guests = Vec::new();
-        for (name, common) in &stores {
+        for (name, common) in &mut stores {
+            if common.server_pid.is_empty() {
+                common.server_pid = local_pids(&common.endpoints);
+            }
             let version = api_version(common, store).await?;
             self.results.versions.insert((*name).into(), format!("etcd API {version}"));
             let guest = Guest::enter(common, store).await?;
