@@ -1,20 +1,23 @@
-"""The first member of a cluster that grew loses its directory, and keeps its flags."""
+"""The first member of a cluster that grew returns with an empty or old directory, and keeps its flags."""
 
+import os
 import re
 import shutil
 
 import pytest
+import requests
 
 from harness import eventually
 from harness.lab import run
 from harness.members import ETCD, KIJABI, Member, attempt, kill, start
 from harness.pages import inline
-from harness.takeover import refusal
+from harness.takeover import leads
 from harness.wait import TIMEOUT
 
 CLAIMED = inline("store-maintenance.md", "belongs to a cluster")
 EXISTING = "--initial-cluster-state=existing"
 JOINING = (*KIJABI, EXISTING)
+OLDER = (os.environ.get("KIJABI_OLDER_BINARY", ""), "store")
 
 
 def grown(servers, tls=False, after_founding=lambda first: None, program=KIJABI):
@@ -42,14 +45,25 @@ def writes_apart(first, *others):
     first.put("apart")
 
 
+def assert_suspended(member):
+    member.says(CLAIMED)
+
+    def status(path):
+        return member.http.get(member.url + path, timeout=TIMEOUT).status_code
+
+    paths = ["/health", "/health?serializable=true", "/readyz", "/livez"]
+    assert [status(it) for it in paths] == [503, 503, 503, 200]
+    with pytest.raises((AssertionError, requests.RequestException)):
+        member.call("kv/put", timeout=1, key="bG9zdA==")
+
+
 def test_it_founds_no_second_cluster_and_joins_as_told(servers):
     first, second, third = grown(servers)
     kill(first)
     second.put("meanwhile")
     shutil.rmtree(first.directory)
     first.start(KIJABI)
-    first.says(CLAIMED)
-    assert not first.http.get(f"{first.url}/health", timeout=TIMEOUT).ok
+    assert_suspended(first)
     kill(first)
     run("sh", "-ec", re.search("`(mv .*)`", first.log.read_text())[1])
     first.cluster = third.cluster
@@ -57,18 +71,71 @@ def test_it_founds_no_second_cluster_and_joins_as_told(servers):
     assert first.keys().keys() == {"old", "meanwhile"}
 
 
-def test_unauthenticated_peers_hold_up_a_new_store_only_while_they_call(servers):
-    first, *others = grown(servers)
-    kill(first)
-    others[0].put("meanwhile")
-    shutil.rmtree(first.directory)
-    first.start(KIJABI)
-    first.says("not serving while")
-    kill(*others)
-    first.put("alone")
+@pytest.mark.parametrize("tls", [False, True], ids=["plain", "certificates"])
+def test_a_store_in_use_is_suspended_while_a_leader_calls_and_keeps_its_data(servers, tls):
+    first, second, third = grown(servers, tls)
+    # One that led would call as a leader even without a quorum.
+    assert leads(first)
+    writes_apart(first, second, third)
+    second.start(KIJABI)
+    first.says("different histories")
+    first.put("beside a minority")
+    lease = first.call("lease/grant", TTL=600)["ID"]
+    third.start(KIJABI)
+    assert_suspended(first)
+    eventually(lambda: "leader" not in first.call("maintenance/status"))
+    with pytest.raises((AssertionError, requests.RequestException)):
+        first.call("lease/keepalive", timeout=1, ID=lease)
+    assert second.keys().keys() == {"old"}
+    kill(second, third)
+    # A write that timed out may still take effect.
+    assert first.keys().keys() - {"lost"} == {"apart", "beside a minority"}
+    assert int(first.call("lease/keepalive", ID=lease)["result"]["TTL"]) == 600
     kill(first)
     start(KIJABI, first)
-    assert first.keys().keys() == {"alone"}
+    assert "suspended" not in first.log.read_text()
+
+
+def test_neither_the_loss_of_the_leader_nor_a_restart_ends_a_suspension_but_force_does(servers):
+    first, *others = grown(servers)
+    writes_apart(first, *others)
+    start(KIJABI, *others)
+    first.says(CLAIMED)
+    leader = eventually(lambda: next(filter(leads, others), None))
+    kill(leader, first)
+    first.start(KIJABI)
+    assert_suspended(first)
+    kill(first)
+    said = attempt("kijabi", "export", servers.directory / "apart", f"--data-dir={first.directory}")[1]
+    assert "ran apart from its cluster" in said
+    start(KIJABI, leader)
+    start((*KIJABI, "--force-new-cluster"), first)
+    kill(first)
+    start(KIJABI, first)
+    first.says("different histories")
+    assert first.keys().keys() == {"apart"} and leader.keys().keys() == {"old"}
+    assert CLAIMED not in first.log.read_text()
+
+
+def test_a_disk_from_before_the_growth_is_suspended(servers):
+    def copy(first):
+        kill(first)
+        shutil.copytree(first.directory, servers.directory / "early")
+        start(KIJABI, first)
+
+    first, *_ = grown(servers, after_founding=copy)
+    kill(first)
+    first.directory = servers.directory / "early"
+    first.start(KIJABI)
+    assert_suspended(first)
+
+
+@pytest.mark.skipif(not OLDER[0], reason="KIJABI_OLDER_BINARY is not set")
+def test_a_leader_of_the_older_version_suspends_it(servers):
+    first, *others = grown(servers, program=OLDER)
+    writes_apart(first, *others)
+    start(OLDER, *others)
+    assert_suspended(first)
 
 
 def restored(servers):
@@ -117,49 +184,35 @@ def replaced(servers):
 @pytest.mark.parametrize(
     "past", [restored, forced, taken_over, pytest.param(replaced, marks=pytest.mark.long)]
 )
-def test_it_waits_also_if_the_cluster_has_other_ids_or_another_history(servers, past):
-    first, second, _ = past(servers)
-    kill(first)
-    second.put("meanwhile")
-    shutil.rmtree(first.directory)
-    first.start(KIJABI)
-    first.says("not serving while")
-    kill(first)
-    said = attempt("kijabi", "export", servers.directory / "empty", f"--data-dir={first.directory}")[1]
-    assert "may lack acknowledged writes" in said
-
-
-def test_an_authenticated_leader_stops_it_later_and_its_data_stays(servers):
-    first, second, third = grown(servers, tls=True)
-    writes_apart(first, second, third)
-    second.start(KIJABI)
-    first.says("if the sender is right")
-    first.put("beside a minority")
-    third.start(KIJABI)
-    assert first.process.wait(TIMEOUT) == 1 and CLAIMED in refusal(first)
-    start((*KIJABI, "--force-new-cluster"), first)
-    first.says("different histories")
-    assert first.keys().keys() == {"apart", "beside a minority"}
-    assert second.keys().keys() == {"old"}
-
-
-def test_unauthenticated_peers_cannot_stop_a_store_in_use(servers):
-    first, *others = grown(servers)
+def test_it_is_suspended_also_if_the_cluster_has_other_ids_or_another_history(servers, past):
+    first, *others = past(servers)
     writes_apart(first, *others)
     start(KIJABI, *others)
-    first.says("if the sender is right")
-    assert first.keys().keys() == {"apart"} and others[0].keys().keys() == {"old"}
+    assert_suspended(first)
 
 
-@pytest.mark.long
-def test_a_disk_from_before_the_growth_is_stopped(servers):
-    def copy(first):
-        kill(first)
-        shutil.copytree(first.directory, servers.directory / "early")
-        start(KIJABI, first)
+@pytest.mark.parametrize("past", [restored, taken_over])
+def test_a_machine_that_was_not_removed_serves_under_a_name_and_token_of_its_own(servers, past):
+    first, _, spare = past(servers)
+    kill(spare)
+    first.put("meanwhile")
+    shutil.rmtree(spare.directory)
+    spare.name, spare.cluster = "own", f"own={spare.peer}"
+    start((*KIJABI, "--initial-cluster-token=own"), spare)
+    spare.says("cluster ID mismatch")
+    spare.put("mine")
+    assert CLAIMED not in spare.log.read_text() and "mine" not in first.keys()
 
-    first, *_ = grown(servers, tls=True, after_founding=copy)
+
+def test_a_restored_member_serves_beside_the_cluster_that_it_has_left(servers):
+    first, second, _ = grown(servers)
+    saved = servers.directory / "saved"
+    run("kijabi", "backup", "save", saved, "--endpoints", first.url)
     kill(first)
-    first.directory = servers.directory / "early"
-    first.start(KIJABI)
-    assert first.process.wait(TIMEOUT) == 1 and CLAIMED in refusal(first)
+    second.put("abandoned")
+    shutil.rmtree(first.directory)
+    run("kijabi", "backup", "restore", saved, *first.identity())
+    start(KIJABI, first)
+    first.says("cluster ID mismatch")
+    first.put("new")
+    assert first.keys().keys() == {"old", "new"} and CLAIMED not in first.log.read_text()

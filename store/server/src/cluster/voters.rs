@@ -55,11 +55,13 @@ pub(crate) async fn run(cluster: Cluster, mut changes: watch::Receiver<()>) {
     }
 }
 
-/// Updates the links' URLs, and drops the links to removed members.
+/// Updates the links' URLs and names, and drops the links to removed members.
 fn sync_links(cluster: &Cluster, membership: &MembershipView) {
     let local_id = cluster.0.store.member_id();
     for (id, peer) in membership.peers.iter().filter(|(id, _)| **id != local_id) {
         cluster.0.peers.link(*id, &peer.peer_urls);
+        let name = cluster.0.store.serializable().read().member(id.0).map(|row| row.name.clone());
+        cluster.0.peers.set_name(*id, name.as_ref().unwrap_or(&peer.name));
     }
     cluster.0.peers.retain(|id| membership.peers.contains_key(&id));
 }

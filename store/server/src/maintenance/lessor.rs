@@ -90,7 +90,8 @@ enum LeaseAction {
 fn next_action(store: &Store) -> LeaseAction {
     let machine = store.serializable().read();
     let now_ms = store.now_ms();
-    if !machine.leases_primary() {
+    // A suspended member takes no renewals, so its leases must not age.
+    if !machine.leases_primary() || store.is_suspended() {
         return LeaseAction::Nothing;
     }
     let ids = machine.leases_expired(now_ms, LEASE_REVOKE_BATCH_MAX);

@@ -186,6 +186,7 @@ fn run_store(
         contact: contact.clone(),
         timeout: config.election_timeout,
         interval: config.heartbeat_interval,
+        is_suspended: store.watch_suspended(),
     };
     let listener = StatusEffects {
         store: store.clone(),

@@ -91,7 +91,6 @@ impl RunningMember {
             .await?;
         history_check::resolve_id(&config).await?;
         let data = DataDir::open(&config.data_dir)?;
-        split_brain::check_start(&config)?;
         raise_descriptor_limit();
         if config.memory_lock {
             lock_memory()?;
@@ -121,7 +120,7 @@ impl RunningMember {
         components.peer_servers = listeners.serve_peers(&config, peers, &endpoints, &stop_peers);
         components.servers = listeners.serve_metrics(&config, &endpoints, &shutdown);
         let getting_ready = async {
-            get_ready(&components, &addresses, claims, is_repairing, &fatal).await?;
+            get_ready(&components, &addresses, claims, is_repairing).await?;
             // Not earlier: until it has caught up, its membership may be outdated.
             PeersFile::update(&files, core.store.node().identity(), &components.raft).await;
             Ok(())
@@ -172,14 +171,13 @@ async fn get_ready(
     addresses: &Addresses,
     claims: mpsc::Receiver<Claim>,
     is_repairing: bool,
-    fatal: &Fatal,
 ) -> Result<(), StartCause> {
     let (store, config) = (&components.store, components.store.config());
     // A member under repair replays old memberships, in which it may be the only voter.
     if !is_repairing {
         let mut guard = split_brain::Guard::new(store.clone(), claims);
-        guard.listen().await?;
-        tasks::spawn_until("claims", components.stop_tasks.clone(), guard.watch(fatal.clone()));
+        guard.listen().await;
+        tasks::spawn_until("claims", components.stop_tasks.clone(), guard.watch());
     }
     publish(store, config, &addresses.client_urls).await.map_err(StartCause::NotReady)?;
     founding::settle(store, components.wal.clone()).await;

@@ -96,7 +96,9 @@ impl HealthChecker {
                 return format!("ALARM {name}");
             }
         }
-        if !serializable && self.store.raft_status().leader.is_none() {
+        // A suspended member's data is not the cluster's, so it is no good for local reads either.
+        if self.store.is_suspended() || (!serializable && self.store.raft_status().leader.is_none())
+        {
             lines::unhealthy_without_leader();
             return "RAFT NO LEADER".into();
         }
@@ -175,6 +177,9 @@ impl HealthChecker {
         // Reads may still work, but writes through this member would not.
         if let Some(stall) = self.store.health().stall() {
             return Err(format!("the disk is stalled: {stall}"));
+        }
+        if self.store.is_suspended() {
+            return Err("the member is suspended: another cluster calls it".into());
         }
         let barrier = self.store.read_barrier().await;
         barrier.map(drop).map_err(|error| EtcdError::from(&error).text().to_owned())

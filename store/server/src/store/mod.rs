@@ -208,9 +208,18 @@ impl Store {
         }
     }
 
-    /// While it is suspended, writes and linearizable reads wait as they do without a quorum.
+    /// While it is suspended, the member reports no leader, and writes and linearizable reads wait
+    /// as they do without a quorum.
     pub(crate) fn set_suspended(&self, is_suspended: bool) {
         self.0.is_suspended.send_replace(is_suspended);
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        *self.0.is_suspended.borrow()
+    }
+
+    pub(crate) fn watch_suspended(&self) -> watch::Receiver<bool> {
+        self.0.is_suspended.subscribe()
     }
 
     pub(crate) async fn resumed(&self) -> Result<(), Error> {

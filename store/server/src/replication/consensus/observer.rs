@@ -39,6 +39,8 @@ pub(crate) struct LeaderLiveness {
     pub(crate) timeout: Duration,
     /// Polling interval.
     pub(crate) interval: Duration,
+    /// A suspended member reports no leader, so that clients and monitoring turn to another one.
+    pub(crate) is_suspended: watch::Receiver<bool>,
 }
 
 impl LeaderLiveness {
@@ -59,7 +61,7 @@ impl LeaderLiveness {
         } else {
             leader != metrics.id && self.contact.is_recent(leader, self.timeout)
         };
-        alive.then_some(leader)
+        (alive && !*self.is_suspended.borrow()).then_some(leader)
     }
 }
 
@@ -128,6 +130,7 @@ pub(crate) async fn observe(
     let mut metrics = raft.metrics();
     // Raft reports a new leader slightly before the contact is recorded.
     let mut leader_contact = liveness.contact.watch();
+    let mut suspension = liveness.is_suspended.clone();
     let mut leadership = Leadership::default();
     let (mut leader_since, mut is_stopped, mut was_replicating) = (None, false, false);
     loop {
@@ -187,6 +190,7 @@ pub(crate) async fn observe(
             result = metrics.changed() => is_stopped = result.is_err(),
             result = server_changes.changed() => is_stopped = result.is_err(),
             Ok(()) = leader_contact.changed() => {}
+            Ok(()) = suspension.changed() => {}
             () = tick, if with_peers => {}
         }
     }

@@ -6,7 +6,7 @@
 
 use http::HeaderMap;
 
-use crate::base::history_id::HistoryId;
+use crate::base::history_id::{HistoryId, digest};
 use crate::base::identity::Identity;
 use crate::base::ids::MemberId;
 
@@ -17,6 +17,8 @@ pub(crate) const CLUSTER_ID: &str = "x-etcd-cluster-id";
 pub(crate) const SENDER: &str = "x-server-from";
 /// The header with the recipient's member id.
 pub(crate) const TARGET: &str = "x-raft-to";
+/// The header with the [`name_digest`] of the recipient. Earlier versions do not send it.
+pub(crate) const TARGET_NAME: &str = "x-kijabi-to-name";
 /// The header with the id of the sender's history. Earlier versions do not send it.
 pub(crate) const HISTORY: &str = "x-kijabi-history";
 /// The header with the version of the peer protocol that a request is written in; absent means 1.
@@ -97,6 +99,11 @@ pub(crate) fn admit(
         return Err(PeerRejection::NotAMember);
     }
     Ok(sender)
+}
+
+/// A name may have any length and any characters, which a header may not.
+pub(crate) fn name_digest(name: &str) -> u64 {
+    digest(name.as_bytes())
 }
 
 pub(crate) fn parse_history(headers: &HeaderMap) -> Option<HistoryId> {

@@ -23,7 +23,9 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use super::activity::PeerActivity;
-use super::admit::{CLUSTER_ID, HISTORY, SENDER, TARGET, VERSION, VERSION_HEADER};
+use super::admit::{
+    CLUSTER_ID, HISTORY, SENDER, TARGET, TARGET_NAME, VERSION, VERSION_HEADER, name_digest,
+};
 use super::connect::{self, Addresses, Dial, PeerTimeouts, Stream};
 use super::forward::Forwarder;
 use super::renewals::RenewClient;
@@ -83,8 +85,12 @@ struct PeerEntry {
     /// The URLs of all its connections, including those that Raft still holds after `link` is
     /// dropped.
     urls: Weak<RwLock<Vec<String>>>,
+    name: NameHeader,
     link: Option<Link>,
 }
+
+/// `None` until the peer has published its name.
+type NameHeader = Arc<RwLock<Option<MetadataValue<Ascii>>>>;
 
 /// Adds the id headers to each request.
 #[derive(Clone)]
@@ -93,6 +99,7 @@ pub(crate) struct PeerHeaders {
     history: Arc<RwLock<MetadataValue<Ascii>>>,
     sender: MetadataValue<Ascii>,
     target: MetadataValue<Ascii>,
+    target_name: NameHeader,
 }
 
 impl tonic::service::Interceptor for PeerHeaders {
@@ -102,6 +109,9 @@ impl tonic::service::Interceptor for PeerHeaders {
         metadata.insert(HISTORY, self.history.read().clone());
         metadata.insert(SENDER, self.sender.clone());
         metadata.insert(TARGET, self.target.clone());
+        if let Some(name) = self.target_name.read().clone() {
+            metadata.insert(TARGET_NAME, name);
+        }
         Ok(with_version(request))
     }
 }
@@ -172,7 +182,14 @@ impl Peers {
             *addresses.write() = urls.to_vec();
         }
         entry.urls = Arc::downgrade(&addresses);
-        entry.link.get_or_insert_with(|| self.connect(target, &addresses)).clone()
+        entry.link.get_or_insert_with(|| self.connect(target, &addresses, &entry.name)).clone()
+    }
+
+    /// Sets the name by which the links to a peer address it.
+    pub(crate) fn set_name(&self, target: MemberId, name: &str) {
+        if let Some(entry) = self.0.peers.lock().get(&target) {
+            *entry.name.write() = (!name.is_empty()).then(|| hexadecimal(name_digest(name)));
+        }
     }
 
     /// Drops the links to removed members. The caller may not know yet of a new member to which
@@ -218,12 +235,13 @@ impl Peers {
         })
     }
 
-    fn connect(&self, target: MemberId, urls: &Addresses) -> Link {
+    fn connect(&self, target: MemberId, urls: &Addresses, name: &NameHeader) -> Link {
         let headers = PeerHeaders {
             cluster: hexadecimal(self.identity().cluster_id),
             history: Arc::clone(&self.0.history_header),
             sender: hexadecimal(self.identity().member_id),
             target: hexadecimal(target),
+            target_name: Arc::clone(name),
         };
         let tracked_dial = self.dial(target, urls, headers.clone());
         let raft_tasks = || Some(self.0.task_group.clone());

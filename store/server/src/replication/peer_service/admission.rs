@@ -6,37 +6,38 @@ use super::{PeerService, is_member};
 use crate::base::history_id::HistoryId;
 use crate::base::ids::MemberId;
 use crate::replication::peer::admit::{
-    HISTORY, PeerRejection, SENDER, admit, parse_history, parse_id,
+    CLUSTER_ID, HISTORY, PeerRejection, SENDER, TARGET, TARGET_NAME, admit, parse_history, parse_id,
 };
 
 /// A refused request whose sender counts this member as part of another membership or history.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Claim {
     pub(crate) sender: MemberId,
+    pub(crate) cluster_id: u64,
+    pub(crate) target: MemberId,
+    /// The digest of the target's name, if the sender gave one.
+    pub(crate) target_name: Option<u64>,
     pub(crate) history: Option<HistoryId>,
     /// Whether only a leader sends such a request.
     pub(crate) is_from_leader: bool,
-    /// Otherwise only the address is this member's, as after a restore or its replacement.
-    pub(crate) has_same_ids: bool,
 }
 
 impl Claim {
-    pub(super) fn of<B>(request: &http::Request<B>, rejection: PeerRejection) -> Option<Self> {
-        let headers = request.headers();
-        let history = parse_history(headers);
-        let has_same_ids = match rejection {
-            PeerRejection::NotAMember | PeerRejection::HistoryMismatch => true,
-            PeerRejection::TargetMismatch => false,
-            PeerRejection::ClusterMismatch if history?.may_be_recovered() => false,
-            _ => return None,
-        };
+    pub(super) fn of<B>(request: &http::Request<B>) -> Option<Self> {
         let is_from_leader = match request.uri().path().strip_prefix("/kijabi.peer.v1.Peer/")? {
             "Append" | "Heartbeat" | "Snapshot" => true,
             "Greet" | "Vote" | "PreVote" => false,
             _ => return None,
         };
-        let sender = MemberId(parse_id(headers, SENDER)?);
-        Some(Self { sender, history, is_from_leader, has_same_ids })
+        let headers = request.headers();
+        Some(Self {
+            sender: MemberId(parse_id(headers, SENDER)?),
+            cluster_id: parse_id(headers, CLUSTER_ID)?,
+            target: MemberId(parse_id(headers, TARGET)?),
+            target_name: parse_id(headers, TARGET_NAME),
+            history: parse_history(headers),
+            is_from_leader,
+        })
     }
 }
 

@@ -168,7 +168,7 @@ impl PeerService {
                 response.map(|body| tonic::body::Body::new(body.map_frame(count_bytes(sent))))
             }
             Err(rejection) => {
-                if let Some(claim) = Claim::of(&request, rejection) {
+                if let Some(claim) = Claim::of(&request) {
                     // Its sender repeats it.
                     let _ = self.0.parts.claims.try_send(claim);
                 }

@@ -102,7 +102,7 @@ impl MemberFiles {
         self.member.join("synced")
     }
 
-    /// The file that exists if another cluster has claimed this member.
+    /// The file that exists while this member is suspended because another cluster calls it.
     pub(crate) fn claimed_marker(&self) -> PathBuf {
         self.member.join("claimed")
     }
