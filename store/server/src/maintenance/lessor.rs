@@ -161,6 +161,19 @@ pub(crate) async fn time_to_live(
     call_leader(store, || time_to_live_local(store, request), remote).await
 }
 
+/// Whether the leader would still renew a lease. The TTL cannot tell: it is 0 both in the last second
+/// and between the expiry and the revocation.
+pub(crate) async fn is_alive(store: &Store, id: i64) -> Result<bool, Error> {
+    let timeout = store.config().request_timeout();
+    let local = || async move {
+        let response =
+            time_to_live_local(store, &pb::LeaseTimeToLiveRequest { id, keys: false }).await?;
+        Ok(response.ttl >= 0 && !store.has_expired(id))
+    };
+    let remote = |link: Link| async move { link.is_lease_alive(id, timeout).await };
+    call_leader(store, local, remote).await
+}
+
 /// Runs an idempotent request on the leader, retrying until the request timeout.
 async fn call_leader<T, H, R>(
     store: &Store,
@@ -293,5 +306,10 @@ impl Lessor for Store {
         request: &pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, Error> {
         time_to_live_local(self, request).await
+    }
+
+    fn has_expired(&self, id: i64) -> bool {
+        let renewable = self.serializable().read().may_renew_lease(self.now_ms(), LeaseId(id));
+        matches!(renewable, Err(MachineError::LeaseNotFound))
     }
 }

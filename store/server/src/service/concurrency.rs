@@ -31,6 +31,7 @@ use super::range::collect_message;
 use crate::base::limits::LOCK_WAITERS_MAX;
 use crate::base::status::EtcdError;
 use crate::hub::Hub;
+use crate::maintenance::lessor;
 use crate::store::Store;
 
 /// The TTL of the lease granted when the caller gives none.
@@ -224,17 +225,6 @@ impl Concurrency {
         Ok(self.lease.lease_grant(caller.request(request)).await?.into_inner().id)
     }
 
-    /// Whether a lease has time left. An expired one may not have been revoked yet.
-    pub(super) async fn is_lease_alive(
-        &self,
-        caller: &CallContext,
-        lease: i64,
-    ) -> Result<bool, Status> {
-        let request = pb::LeaseTimeToLiveRequest { id: lease, keys: false };
-        let response = self.lease.lease_time_to_live(caller.request(request)).await?;
-        Ok(response.into_inner().ttl > 0)
-    }
-
     /// Deletes `key` if its create revision still matches.
     pub(super) async fn delete(
         &self,
@@ -362,7 +352,7 @@ impl Candidate {
         if current.kvs.first().is_none_or(|kv| kv.create_revision != self.create_revision) {
             return Err(WaitError::KeyDeleted);
         }
-        if !self.concurrency.is_lease_alive(&self.caller, lease).await? {
+        if !lessor::is_alive(&self.concurrency.store, lease).await.map_err(Status::from)? {
             return Err(WaitError::KeyDeleted);
         }
         Ok(current.header.unwrap_or_default())

@@ -1,6 +1,7 @@
 //! Locks and elections of a member, over gRPC.
 #![allow(clippy::unwrap_used, reason = "a test may")]
 
+use crate::support::{Cluster, eventually};
 use crate::web;
 
 use std::time::Duration;
@@ -129,6 +130,42 @@ async fn waiter_with_a_revoked_lease_does_not_acquire() {
     let expected = (Code::Unknown, "etcdserver: requested lease not found");
     assert_eq!((unknown.code(), unknown.message()), expected);
     clients.member.shutdown().await;
+}
+
+/// Unlocks when the waiter's TTL has fallen to 0. Returns whether the waiter got the lock, unless
+/// its lease has expired by the end.
+async fn unlock_in_last_second(client: &etcd_client::Client, name: String) -> Option<bool> {
+    let (mut holder, mut waiter) = (client.clone(), client.clone());
+    let held = holder.lock(name.clone(), None).await.unwrap();
+    let lease = waiter.lease_grant(3, None).await.unwrap().id();
+    let waiting = waiter.lock(name, Some(etcd_client::LockOptions::new().with_lease(lease)));
+    let unlocking = async {
+        eventually("the last second", || async {
+            client.clone().lease_time_to_live(lease, None).await.unwrap().ttl() <= 0
+        })
+        .await;
+        holder.unlock(held.key()).await.unwrap();
+    };
+    let (acquired, ()) = tokio::join!(waiting, unlocking);
+    // This client renews once when it opens the stream, and fails if the lease has expired.
+    holder.lease_keep_alive(lease).await.ok().map(|_| acquired.is_ok())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiter_acquires_in_the_last_second_of_its_lease() {
+    let cluster = Cluster::start(2).await;
+    let through = async |member: usize| {
+        let client = cluster.client(member).await;
+        for attempt in 0..10 {
+            let outcome = unlock_in_last_second(&client, format!("{member}-{attempt}")).await;
+            if outcome.is_some() {
+                return outcome;
+            }
+        }
+        None
+    };
+    assert_eq!(tokio::join!(through(0), through(1)), (Some(true), Some(true)));
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,7 +12,6 @@ use futures::{FutureExt as _, StreamExt as _};
 use kijabi_base::{clock, tasks};
 use kijabi_proto::command::membership_client::MembershipClient;
 use kijabi_proto::command::{MembersRequest, MembersResponse};
-use kijabi_proto::etcdserverpb as etcd;
 use kijabi_proto::peer as pb;
 use kijabi_proto::peer::peer_client::PeerClient;
 use kijabi_proto::peer::tunnel_client::TunnelClient;
@@ -301,7 +300,7 @@ fn hexadecimal(id: impl std::fmt::LowerHex) -> MetadataValue<Ascii> {
 }
 
 /// A request with a `grpc-timeout` header.
-fn with_timeout<T>(message: T, timeout: Duration) -> Request<T> {
+pub(super) fn with_timeout<T>(message: T, timeout: Duration) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(timeout);
     request
@@ -335,21 +334,6 @@ impl Link {
         let mut client = self.control.clone();
         let request = with_timeout(pb::ReadIndexRequest {}, timeout);
         Ok(call(timeout, client.read_index(request)).await?.index)
-    }
-
-    pub(crate) async fn lease_renew(&self, id: i64, timeout: Duration) -> Result<i64, Status> {
-        let mut client = self.control.clone();
-        let request = with_timeout(pb::LeaseRenewRequest { id }, timeout);
-        Ok(call(timeout, client.lease_renew(request)).await?.ttl)
-    }
-
-    pub(crate) async fn lease_time_to_live(
-        &self,
-        request: etcd::LeaseTimeToLiveRequest,
-        timeout: Duration,
-    ) -> Result<etcd::LeaseTimeToLiveResponse, Status> {
-        let mut client = self.control.clone();
-        call(timeout, client.lease_time_to_live(with_timeout(request, timeout))).await
     }
 
     /// Opens the AppendEntries connection ahead of its first use.

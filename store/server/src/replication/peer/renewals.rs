@@ -1,13 +1,15 @@
-//! Forwards lease renewals to the leader, many in one call.
+//! Forwards lease renewals to the leader, many in one call, and questions about a lease.
 //!
-//! The call is defined here, because a new method would change the published trait of the service.
-//! An older leader answers it with `Unimplemented`, and is asked for each lease by itself.
+//! The batched call is defined here, because a new method would change the published trait of the
+//! service. An older leader answers it with `Unimplemented`, and is asked for each lease by itself.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use http::uri::PathAndQuery;
+use kijabi_proto::etcdserverpb as etcd;
+use kijabi_proto::peer as pb;
 use tokio::sync::Semaphore;
 use tonic::client::Grpc;
 use tonic::service::interceptor::InterceptedService;
@@ -15,10 +17,12 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 use tonic_prost::ProstCodec;
 
-use super::client::{Link, PeerHeaders, call};
+use super::client::{Link, PeerHeaders, call, with_timeout};
 use crate::base::limits::H2_PENDING_RESETS_MAX;
 
 pub(crate) const PATH: &str = "/kijabi.peer.v1.Peer/LeaseRenewMany";
+/// A header of a response with a lease's TTL: the lease can no longer be renewed.
+pub(crate) const EXPIRED: &str = "x-kijabi-expired";
 /// Concurrent calls to an older leader; few enough that cancelling all does not make it close the
 /// connection.
 const SINGLE_CALLS_MAX: usize = H2_PENDING_RESETS_MAX * 3 / 4;
@@ -59,6 +63,33 @@ impl RenewClient {
 }
 
 impl Link {
+    async fn lease_renew(&self, id: i64, timeout: Duration) -> Result<i64, Status> {
+        let mut client = self.control.clone();
+        let request = with_timeout(pb::LeaseRenewRequest { id }, timeout);
+        Ok(call(timeout, client.lease_renew(request)).await?.ttl)
+    }
+
+    pub(crate) async fn lease_time_to_live(
+        &self,
+        request: etcd::LeaseTimeToLiveRequest,
+        timeout: Duration,
+    ) -> Result<etcd::LeaseTimeToLiveResponse, Status> {
+        let mut client = self.control.clone();
+        call(timeout, client.lease_time_to_live(with_timeout(request, timeout))).await
+    }
+
+    /// For an earlier version, which does not mark an expired lease, whether the lease exists.
+    pub(crate) async fn is_lease_alive(&self, id: i64, timeout: Duration) -> Result<bool, Status> {
+        let mut client = self.control.clone();
+        let request = with_timeout(etcd::LeaseTimeToLiveRequest { id, keys: false }, timeout);
+        let rpc = async {
+            let response = client.lease_time_to_live(request).await?;
+            let is_expired = response.metadata().contains_key(EXPIRED);
+            Ok(response.map(|lease| lease.ttl >= 0 && !is_expired))
+        };
+        call(timeout, rpc).await
+    }
+
     /// The TTL of each lease after its renewal; 0 if there is no such lease.
     pub(crate) async fn renew_leases(
         &self,

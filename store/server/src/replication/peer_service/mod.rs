@@ -79,6 +79,7 @@ pub(crate) trait Lessor: Send + Sync {
         &self,
         request: &etcd::LeaseTimeToLiveRequest,
     ) -> Result<etcd::LeaseTimeToLiveResponse, Error>;
+    fn has_expired(&self, id: i64) -> bool;
 }
 
 /// The service's dependencies.
@@ -446,10 +447,7 @@ impl Peer for PeerService {
         &self,
         request: Request<etcd::LeaseTimeToLiveRequest>,
     ) -> Result<Response<etcd::LeaseTimeToLiveResponse>, Status> {
-        match self.0.parts.lessor.time_to_live(&request.into_inner()).await {
-            Ok(response) => Ok(Response::new(response)),
-            Err(error) => Err(error.into()),
-        }
+        renewals::time_to_live(&*self.0.parts.lessor, request.into_inner()).await
     }
 
     async fn digest(

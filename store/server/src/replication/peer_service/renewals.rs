@@ -1,14 +1,15 @@
-//! The leader's side of the batched lease renewal RPC.
+//! The leader's side of the batched lease renewal RPC, and of questions about a lease.
 
 use futures::FutureExt as _;
 use kijabi_base::limits::LEASE_RENEW_BATCH_MAX;
+use kijabi_proto::etcdserverpb as etcd;
 use tonic::body::Body;
 use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
-use super::PeerService;
+use super::{Lessor, PeerService};
 pub(super) use crate::replication::peer::renewals::PATH;
-use crate::replication::peer::renewals::{RenewRequest, RenewResponse};
+use crate::replication::peer::renewals::{EXPIRED, RenewRequest, RenewResponse};
 
 pub(super) async fn handle(
     peer_service: PeerService,
@@ -27,4 +28,15 @@ async fn renew(
         return Err(Status::invalid_argument("too many leases in one call"));
     }
     Ok(Response::new(RenewResponse { ttls: peer_service.0.parts.lessor.renew(&ids).await? }))
+}
+
+pub(super) async fn time_to_live(
+    lessor: &dyn Lessor,
+    request: etcd::LeaseTimeToLiveRequest,
+) -> Result<Response<etcd::LeaseTimeToLiveResponse>, Status> {
+    let mut response = Response::new(lessor.time_to_live(&request).await?);
+    if lessor.has_expired(request.id) {
+        response.metadata_mut().insert(EXPIRED, 1.into());
+    }
+    Ok(response)
 }
