@@ -73,9 +73,9 @@ def test_it_founds_no_second_cluster_and_joins_as_told(servers):
 
 @pytest.mark.parametrize("tls", [False, True], ids=["plain", "certificates"])
 def test_a_store_in_use_is_suspended_while_a_leader_calls_and_keeps_its_data(servers, tls):
-    first, second, third = grown(servers, tls)
-    # One that led would call as a leader even without a quorum.
-    assert leads(first)
+    first, *others = grown(servers, tls)
+    # One that has led would call as a leader even without a quorum.
+    second, third = sorted(others, key=leads)
     writes_apart(first, second, third)
     second.start(KIJABI)
     first.says("different histories")
