@@ -1,4 +1,5 @@
-//! Encodes watch events. Small events with many watchers are encoded once and shared.
+//! Encodes watch events. Small events with many watchers are encoded once, and large values are
+//! shared.
 //!
 //! `prev_kv` is an event's last field, so the encoding without it is a prefix of the encoding with
 //! it.
@@ -8,15 +9,17 @@ use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use kijabi_machine::state::{StateError, is_large as is_large_record};
 use kijabi_machine::{RevisionEvents, Row};
-use kijabi_proto::mvccpb::Event;
+use kijabi_proto::mvccpb::{Event, KeyValue};
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int32, message};
 
+use super::chunk::{Chunk, SHARED_BYTES_MIN};
 use crate::base::read_view::Snapshot;
 
-/// Events with larger values are encoded for each watcher. That is mostly a copy, which is needed
+/// Events with larger values are encoded for each watcher. That costs at most a copy, which is needed
 /// anyway, and it avoids holding the values twice.
 const SHARED_VALUE_BYTES_MAX: usize = 512;
 /// The first uses of a revision's events are not shared either: for a few watchers, sharing costs
@@ -26,6 +29,9 @@ const UNSHARED_USES: usize = 3;
 const TYPE_TAG: u32 = 1;
 const KV_TAG: u32 = 2;
 const PREV_KV_TAG: u32 = 3;
+/// Protobuf field numbers of `KeyValue`.
+const KEY_TAG: u32 = 1;
+const VALUE_TAG: u32 = 5;
 
 /// The events of one revision, encoded once enough watchers use them.
 #[derive(Debug)]
@@ -156,9 +162,9 @@ impl EventRef {
     }
 
     /// Appends the length-delimited event.
-    pub(crate) fn encode(&self, buffer: &mut Vec<u8>) -> Result<(), StateError> {
-        encode_varint(self.bytes as u64, buffer);
-        self.encode_event(buffer);
+    pub(crate) fn encode(&self, chunk: &mut Chunk) -> Result<(), StateError> {
+        encode_varint(self.bytes as u64, &mut chunk.buffer);
+        self.encode_event(chunk);
         if let Some((deferred, row, bytes)) =
             self.revision.deferred(self.index as usize, self.with_prev_kv)
         {
@@ -166,34 +172,59 @@ impl EventRef {
             let record = deferred.state.view().get_record(&row.key(), is_large_record(bytes))?;
             let record =
                 record.filter(|record| record.len() as u64 == bytes).ok_or_else(missing)?;
-            encode_key(PREV_KV_TAG, WireType::LengthDelimited, buffer);
-            encode_varint(bytes, buffer);
-            buffer.extend_from_slice(&record);
+            encode_field_head(PREV_KV_TAG, record.len(), &mut chunk.buffer);
+            chunk.buffer.extend_from_slice(&record);
         }
         Ok(())
     }
 
-    fn encode_event(&self, buffer: &mut Vec<u8>) {
+    fn encode_event(&self, chunk: &mut Chunk) {
         let index = self.index as usize;
         if self.is_shared {
-            return buffer.extend_from_slice(self.revision.shared_bytes(index, self.with_prev_kv));
+            let encoded = self.revision.shared_bytes(index, self.with_prev_kv);
+            return chunk.buffer.extend_from_slice(encoded);
         }
         let Event { r#type, kv, prev_kv } = &self.revision.events.events[index];
         if *r#type != 0 {
-            int32::encode(TYPE_TAG, r#type, buffer);
+            int32::encode(TYPE_TAG, r#type, &mut chunk.buffer);
         }
         if let Some(kv) = kv {
-            message::encode(KV_TAG, kv, buffer);
+            encode_kv(KV_TAG, kv, chunk);
         }
         if let Some(kv) = prev_kv.as_ref().filter(|_| self.with_prev_kv) {
-            message::encode(PREV_KV_TAG, kv, buffer);
+            encode_kv(PREV_KV_TAG, kv, chunk);
         }
     }
 }
 
+/// Gives the same bytes as prost, without copying a large key or value.
+fn encode_kv(tag: u32, kv: &KeyValue, chunk: &mut Chunk) {
+    let KeyValue { ref key, create_revision, mod_revision, version, ref value, lease } = *kv;
+    if key.len().max(value.len()) < SHARED_BYTES_MIN {
+        return message::encode(tag, kv, &mut chunk.buffer);
+    }
+    encode_field_head(tag, kv.encoded_len(), &mut chunk.buffer);
+    encode_bytes(KEY_TAG, key, chunk);
+    let revisions = KeyValue { create_revision, mod_revision, version, ..KeyValue::default() };
+    revisions.encode_raw(&mut chunk.buffer);
+    encode_bytes(VALUE_TAG, value, chunk);
+    KeyValue { lease, ..KeyValue::default() }.encode_raw(&mut chunk.buffer);
+}
+
+fn encode_bytes(tag: u32, field: &Bytes, chunk: &mut Chunk) {
+    if !field.is_empty() {
+        encode_field_head(tag, field.len(), &mut chunk.buffer);
+        chunk.append(field);
+    }
+}
+
+fn encode_field_head(tag: u32, length: usize, buffer: &mut Vec<u8>) {
+    encode_key(tag, WireType::LengthDelimited, buffer);
+    encode_varint(length as u64, buffer);
+}
+
 #[cfg(test)]
 mod tests {
-    use kijabi_proto::mvccpb::KeyValue;
     use kijabi_proto::mvccpb::event::EventType;
 
     use super::*;
@@ -211,17 +242,21 @@ mod tests {
         let delete = Event { r#type: EventType::Delete.into(), ..put.clone() };
         let value = vec![7; SHARED_VALUE_BYTES_MAX].into();
         let large = Event { kv: Some(KeyValue { value, ..kv("a", 2) }), ..put.clone() };
-        let events = vec![put, large, new, delete];
+        let long = Bytes::from(vec![8; SHARED_BYTES_MIN]);
+        let long_value = KeyValue { value: long.clone(), lease: -3, mod_revision: 2, ..kv("a", 2) };
+        let long_key = KeyValue { key: long, create_revision: 1, ..Default::default() };
+        let shared = Event { r#type: 0, kv: Some(long_value), prev_kv: Some(long_key) };
+        let events = vec![put, large, new, shared, delete];
         let revision = Arc::new(RevisionEvents { revision: 2, events, previous_left_out: false });
         for (index, event) in revision.events.iter().enumerate() {
             for (with_prev_kv, prev_kv) in [(true, event.prev_kv.clone()), (false, None)] {
                 let expected = Event { prev_kv, ..event.clone() };
                 let encoded = Arc::new(EncodedRevision::new(Arc::clone(&revision)));
                 for earlier in 0..=UNSHARED_USES {
-                    let (event_ref, mut buffer) =
-                        (encoded.event_ref(index, with_prev_kv), Vec::new());
-                    event_ref.encode(&mut buffer).unwrap();
-                    assert_eq!(buffer, expected.encode_length_delimited_to_vec());
+                    let (event_ref, mut chunk) =
+                        (encoded.event_ref(index, with_prev_kv), Chunk::default());
+                    event_ref.encode(&mut chunk).unwrap();
+                    assert_eq!(chunk.into_vec(), expected.encode_length_delimited_to_vec());
                     assert_eq!(event_ref.encoded_len(), expected.encoded_len());
                     let is_shared = earlier == UNSHARED_USES && !is_large(event);
                     assert_eq!(encoded.shared.get().is_some(), is_shared);

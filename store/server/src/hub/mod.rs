@@ -3,6 +3,7 @@
 //! A stream is notified only of its first pending revision. Revisions between its last fetch and
 //! that one have no events for it, and are skipped.
 
+pub(crate) mod chunk;
 pub(crate) mod encoded;
 pub(crate) mod history_cache;
 mod ring;

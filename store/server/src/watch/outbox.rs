@@ -10,6 +10,7 @@ use kijabi_base::limits::{WATCH_STREAM_BYTES_MAX, WATCH_STREAM_QUEUE_MAX};
 use kijabi_machine::state::StateError;
 
 use super::respond::PendingResponse;
+use crate::hub::chunk::Chunk;
 
 /// Small responses are coalesced up to this size.
 const COALESCE_BYTES_MAX: usize = 16 << 10;
@@ -22,6 +23,8 @@ pub(super) struct Outbox {
     responses: VecDeque<PendingResponse>,
     /// Their total encoded size.
     bytes: usize,
+    /// The rest of the last chunk.
+    frames: VecDeque<Bytes>,
 }
 
 // === impl Outbox ===
@@ -38,9 +41,17 @@ impl Outbox {
         self.responses.push_back(response);
     }
 
+    /// The next frame of the body.
+    pub(super) fn pop(&mut self) -> Option<Result<Bytes, StateError>> {
+        if let Some(frame) = self.frames.pop_front() {
+            return Some(Ok(frame));
+        }
+        Some(self.next_chunk()?.map(|chunk| chunk.into_frames(&mut self.frames)))
+    }
+
     /// Encodes the oldest response, together with the next ones if they are small, or only its next
     /// chunk if it is large. An error clears the queue.
-    pub(super) fn pop(&mut self) -> Option<Result<Bytes, StateError>> {
+    fn next_chunk(&mut self) -> Option<Result<Chunk, StateError>> {
         let mut bytes = self.responses.front()?.wire_bytes();
         let mut count = 1;
         for next in self.responses.iter().skip(1) {
@@ -50,11 +61,11 @@ impl Outbox {
             bytes += next.wire_bytes();
             count += 1;
         }
-        let mut buffer = Vec::with_capacity(bytes.min(CHUNK_BYTES + COALESCE_BYTES_MAX));
+        let mut chunk = Chunk::with_capacity(bytes.min(CHUNK_BYTES + COALESCE_BYTES_MAX));
         for response in self.responses.range_mut(..count) {
-            match response.encode(&mut buffer, CHUNK_BYTES) {
+            match response.encode(&mut chunk, CHUNK_BYTES) {
                 Ok(true) => {}
-                Ok(false) => return Some(Ok(buffer.into())),
+                Ok(false) => return Some(Ok(chunk)),
                 Err(error) => {
                     *self = Self::default();
                     return Some(Err(error));
@@ -67,6 +78,6 @@ impl Outbox {
             // Release the memory of an idle stream.
             self.responses.shrink_to(4);
         }
-        Some(Ok(buffer.into()))
+        Some(Ok(chunk))
     }
 }

@@ -9,6 +9,7 @@ use prost::Message as _;
 use prost::encoding::encoded_len_varint;
 
 use crate::base::framing::{PREFIX_BYTES, prefix};
+use crate::hub::chunk::Chunk;
 use crate::hub::encoded::EventRef;
 
 /// The watch id of responses for the whole stream.
@@ -67,23 +68,23 @@ impl PendingResponse {
         PREFIX_BYTES + self.bytes
     }
 
-    /// Continues encoding until `buffer` has `bytes_max` bytes. Returns whether the message is
+    /// Continues encoding until `chunk` has `bytes_max` bytes. Returns whether the message is
     /// complete.
     pub(super) fn encode(
         &mut self,
-        buffer: &mut Vec<u8>,
+        chunk: &mut Chunk,
         bytes_max: usize,
     ) -> Result<bool, StateError> {
         if self.sent == 0 {
             let too_large = |_| StateError("the events of a revision exceed 4 GiB".into());
-            buffer.extend_from_slice(&prefix(u32::try_from(self.bytes).map_err(too_large)?));
-            self.head.encode_raw(buffer);
+            chunk.buffer.extend_from_slice(&prefix(u32::try_from(self.bytes).map_err(too_large)?));
+            self.head.encode_raw(&mut chunk.buffer);
         }
         for event in &self.events[self.sent..] {
-            buffer.push(EVENTS_TAG);
-            event.encode(buffer)?;
+            chunk.buffer.push(EVENTS_TAG);
+            event.encode(chunk)?;
             self.sent += 1;
-            if buffer.len() >= bytes_max {
+            if chunk.wire_bytes() >= bytes_max {
                 break;
             }
         }
@@ -150,8 +151,9 @@ mod tests {
         let header = ResponseHeader { revision: 7, ..Default::default() };
         let mut sent = Vec::new();
         super::events(header, 1, parts, bytes_max, |mut message| {
-            let mut frame = Vec::new();
-            while !message.encode(&mut frame, 0).unwrap() {}
+            let mut chunk = Chunk::default();
+            while !message.encode(&mut chunk, 0).unwrap() {}
+            let frame = chunk.into_vec();
             assert_eq!(frame.len(), message.wire_bytes());
             assert_eq!(frame[1..5], u32::try_from(frame.len() - 5).unwrap().to_be_bytes());
             sent.push(WatchResponse::decode(&frame[5..]).unwrap());

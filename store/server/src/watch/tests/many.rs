@@ -110,6 +110,27 @@ async fn previous_values_that_are_too_large_to_hold_are_sent_or_the_stream_fails
     assert!(std::iter::from_fn(|| slow.next_bytes()).last().unwrap().is_err());
 }
 
+#[tokio::test]
+async fn watchers_send_a_large_value_without_copying_it() {
+    let (mut fixture, value) = (Fixture::new(), "v".repeat(1 << 20));
+    let mut sessions = [0; 3].map(|from| session_with(&fixture, create("k", "", from)));
+    fixture.put("k", &value);
+    fixture.put("k", "small");
+    let frames = sessions.each_mut().map(|session| {
+        session.fetch();
+        std::iter::from_fn(|| session.next_bytes()).map(Result::unwrap).collect::<Vec<_>>()
+    });
+    let large = |frames: &[bytes::Bytes]| -> Vec<_> {
+        frames.iter().filter(|it| it.len() > 1 << 10).map(|it| it.as_ptr_range()).collect()
+    };
+    for own in &frames {
+        assert_eq!(large(own), large(&frames[0]));
+        let events = messages(&own.concat()).into_iter().flat_map(|response| response.events);
+        let values: Vec<_> = events.map(|event| event.kv.unwrap().value).collect();
+        assert!(values == [value.as_str(), "small"]);
+    }
+}
+
 fn session_with(fixture: &Fixture, watch: pb::WatchCreateRequest) -> Session {
     let mut session = Session::new(fixture.source.clone());
     session.handle(&Ok(Caller::Member), request(watch));
