@@ -3,13 +3,16 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use http::HeaderMap;
+use http::{HeaderMap, StatusCode};
 use kijabi_common::tasks::Shutdown;
+use kijabi_meta::kind::Kind;
 use kijabi_meta::version::Level;
 use serde_json::Value;
 
+use crate::backend::cache::Entry;
 use crate::backend::objects::Objects;
 use crate::backend::outbound::trust::{TlsError, Trust};
+use crate::base::exchange::{self, Response};
 use crate::base::loopback::Loopback;
 use crate::base::status::ApiError;
 use crate::base::user::User;
@@ -18,6 +21,7 @@ use crate::config::Ipv4Cidr;
 use crate::controllers::allocate::Ranges;
 use crate::controllers::bootstrap::Bootstrap;
 use crate::endpoints::aggregation::{Aggregation, PROXY_NAME, Published};
+use crate::endpoints::negotiate::{Item, ListEncoder, ListMeta, Output};
 use crate::endpoints::nodes::Nodes;
 use crate::pki::{FrontProxy, Pki};
 use crate::security::authz::Authorizer;
@@ -53,6 +57,39 @@ impl Aggregation {
             proxy_names: vec![PROXY_NAME.to_owned()],
         };
         self.run_with(client, published, shutdown);
+    }
+}
+
+/// The objects of a list: cached ones in the form they are asked in, or converted ones.
+#[derive(Debug)]
+pub enum ListWriter {
+    /// As they are cached.
+    Cached(Vec<Arc<Entry>>),
+    /// Converted for this response.
+    Objects(Vec<Value>),
+}
+
+impl Output {
+    /// A response with a list, encoded at once.
+    pub fn list(
+        &self,
+        kind: &Kind,
+        meta: &ListMeta,
+        items: ListWriter,
+    ) -> Result<Response, ApiError> {
+        let mut encoder = ListEncoder::new(self, meta, matches!(items, ListWriter::Cached(_)))?;
+        let items: Vec<Item> = match items {
+            ListWriter::Cached(entries) => {
+                entries.into_iter().map(|it| Item::Cached(it, |entry| &entry.encoded)).collect()
+            }
+            ListWriter::Objects(objects) => objects.into_iter().map(Item::Served).collect(),
+        };
+        let mut encoded = Vec::new();
+        for item in items {
+            encoder.put(&mut encoded, kind, item);
+        }
+        let content_type = self.form.format.content_type();
+        Ok(exchange::with_type(StatusCode::OK, content_type, encoder.whole(kind, &encoded)))
     }
 }
 

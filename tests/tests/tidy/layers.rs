@@ -27,7 +27,7 @@ const API_SERVER_GROUPS: [(&str, &[&str]); 3] = [
     (
         "base",
         &[
-            "mod loopback exchange request retry failures streamed body user",
+            "mod loopback exchange request retry failures streamed body turn user",
             "status configuration limits system_fields version",
         ],
     ),

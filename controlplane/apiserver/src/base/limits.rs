@@ -94,6 +94,8 @@ pub const DELETE_COLLECTION_WORKERS: usize = 4;
 pub const OUTBOUND_ANSWER_BYTES_MAX: usize = 3 << 20;
 /// Bytes of objects in one ConversionReview, unless a single object is larger.
 pub const CONVERSION_BYTES_MAX: usize = 1 << 20;
+/// Bytes of a collection that are decoded together for a conversion webhook.
+pub(crate) const CONVERSION_BATCH_BYTES: usize = 256 << 10;
 /// Size of the cache of converted objects.
 pub const CONVERTED_BYTES_MAX: usize = 32 << 20;
 /// Idle connections kept per webhook.
@@ -133,8 +135,12 @@ pub const TYPICAL_OBJECT_BYTES: usize = 8 * 1024;
 pub const PENDING_WRITES_MAX: usize = 256;
 /// The largest object among them.
 pub const PENDING_WRITE_BYTES_MAX: usize = 64 * 1024;
-/// A JSON list is sent in pieces of about this size. Only a filter such as gzip collects it whole.
+/// A list, and a watch's initial events, are sent in pieces of about this size.
 pub const LIST_PIECE_BYTES: usize = 56 * 1024;
+/// A response up to this size is neither streamed nor compressed.
+pub(crate) const RESPONSE_SMALL_BYTES_MAX: usize = 128 * 1024;
+/// How long work on a collection runs before it yields, apart from the object that it has begun.
+pub(crate) const TURN_TIME_MAX: Duration = Duration::from_millis(1);
 /// Longest grace period that counts toward a deletionTimestamp: 292 years, the longest duration in Go.
 pub const GRACE_SECONDS_MAX: i64 = i64::MAX / 1_000_000_000;
 /// Longest life of a watch, whatever its client asks for: a year.

@@ -11,5 +11,6 @@ pub(crate) mod retry;
 pub mod status;
 pub(crate) mod streamed;
 pub(crate) mod system_fields;
+pub(crate) mod turn;
 pub mod user;
 pub mod version;

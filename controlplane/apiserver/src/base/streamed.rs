@@ -6,6 +6,7 @@
 
 use std::future::ready;
 use std::io;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
@@ -19,6 +20,32 @@ pub(crate) enum Part {
     Data(Bytes),
     /// The response is complete.
     Finished,
+}
+
+/// Marks a response that begins with objects which are encoded while they are sent: a long list, or
+/// a watch with initial events.
+#[derive(Clone, Debug)]
+pub(crate) struct Collection(Weak<()>);
+
+/// Held by the producer of a [`Collection`] until its last object is sent.
+pub(crate) struct Unsent {
+    _held: Arc<()>,
+}
+
+impl Collection {
+    pub(crate) fn mark(response: &mut http::Response<ResponseBody>) -> Unsent {
+        let held = Arc::new(());
+        response.extensions_mut().insert(Self(Arc::downgrade(&held)));
+        Unsent { _held: held }
+    }
+
+    pub(crate) fn is_in(response: &http::Response<ResponseBody>) -> bool {
+        response.extensions().get::<Self>().is_some()
+    }
+
+    pub(crate) fn is_sent(&self) -> bool {
+        self.0.strong_count() == 0
+    }
 }
 
 /// The data up to [`Part::Finished`], or up to an error.

@@ -12,7 +12,7 @@ use futures::future::FusedFuture as _;
 use http::StatusCode;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use kijabi_common::panics;
 use kijabi_common::supervisor::Owner;
@@ -32,6 +32,7 @@ use crate::base::body::{BoxError, ReadOn};
 use crate::base::exchange::Response;
 use crate::security::audit::ClientAddress;
 use crate::serve::filters::Filters;
+use crate::serve::filters::delivery::{self, GuardedStreams};
 use crate::serve::tls::{PeerIdentity, ServerTls};
 
 /// Most connections at a time, if as many files may be open. One host gets at most half of them.
@@ -173,7 +174,8 @@ impl Connections {
                 () = self.shutdown.wait() => {}
             }
         };
-        if let Err(error) = serve_http(stream, answer, closing).await {
+        let serving = pin!(serve_http(stream, answer, closing));
+        if let Some(Err(error)) = delivery::guarded(serving).await {
             tracing::debug!(%from, %error, "connection ended");
         }
     }
@@ -213,8 +215,8 @@ where
     }
 }
 
-fn protocol() -> Builder<TokioExecutor> {
-    let mut builder = Builder::new(TokioExecutor::new());
+fn protocol() -> Builder<GuardedStreams> {
+    let mut builder = Builder::new(GuardedStreams);
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     builder
         .http2()

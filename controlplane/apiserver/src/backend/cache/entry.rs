@@ -165,3 +165,18 @@ impl Entry {
         }
     }
 }
+
+/// Takes entries until their JSON has `bytes`, or none is left.
+pub(crate) fn take_batch(
+    entries: &mut impl Iterator<Item = Arc<Entry>>,
+    mut bytes: usize,
+) -> Vec<Arc<Entry>> {
+    let mut batch = Vec::new();
+    while bytes > 0
+        && let Some(entry) = entries.next()
+    {
+        bytes = bytes.saturating_sub(entry.encoded.bytes().len());
+        batch.push(entry);
+    }
+    batch
+}

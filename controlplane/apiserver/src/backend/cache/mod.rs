@@ -29,6 +29,7 @@ use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
 
+pub(crate) use entry::take_batch;
 pub use entry::{Entry, SELECTABLE};
 pub use frames::Form;
 pub(crate) use historical::HistoricalPage;

@@ -11,9 +11,9 @@ use bytes::Bytes;
 use kijabi_common::clock;
 
 use super::watcher_index::{Notifier, Registration};
-use super::{Entry, Event, EventKind, Form, Selection, WatchCache};
+use super::{Entry, Event, EventKind, Form, Selection, WatchCache, take_batch};
 use crate::backend::storage::{Revision, StoreError};
-use crate::base::limits::{BOOKMARK_PROGRESS_PAUSE, WATCH_BATCH_EVENTS_MAX};
+use crate::base::limits::{BOOKMARK_PROGRESS_PAUSE, LIST_PIECE_BYTES, WATCH_BATCH_EVENTS_MAX};
 use crate::base::status::ApiError;
 
 /// Where a watch begins.
@@ -145,7 +145,8 @@ impl Watcher {
     pub async fn next(&mut self) -> WatchItem {
         if let Some(initial) = self.initial.as_mut() {
             let added = |entry| WatchedEvent { kind: EventKind::Added, entry, event: None };
-            let batch: Vec<_> = initial.take(WATCH_BATCH_EVENTS_MAX).map(added).collect();
+            let batch: Vec<_> =
+                take_batch(initial, LIST_PIECE_BYTES).into_iter().map(added).collect();
             if !batch.is_empty() {
                 return WatchItem::Events(batch);
             }

@@ -92,12 +92,18 @@ fn conversion_of(kind: &Kind) -> Option<&Conversion> {
 }
 
 impl Registry {
-    /// Converts stored objects to `kind`, preserving their order.
+    /// Whether converting objects to `kind` may call a webhook.
+    pub(crate) fn needs_webhook(kind: &Kind) -> bool {
+        conversion_of(kind).is_some()
+    }
+
+    /// Decodes a batch of entries and converts them to `kind`, preserving their order.
     pub(crate) async fn all_to_served(
         &self,
         kind: &Kind,
-        mut objects: Vec<Value>,
+        batch: &[Arc<Entry>],
     ) -> Result<Vec<Value>, ApiError> {
+        let mut objects: Vec<Value> = batch.iter().map(|entry| entry.object()).collect();
         if let Some(conversion) = conversion_of(kind) {
             objects = self.in_version(conversion, &kind.api_version(), objects).await?;
         }

@@ -4,13 +4,13 @@
 use futures::{StreamExt as _, TryStreamExt as _};
 use kijabi_meta::field::FieldError;
 
+use super::list::Page;
 use super::options::{ListOptions, UNSAFE_DELETE};
-use super::{Call, Handlers, delete, meta};
+use super::{Call, Handlers, delete};
 use crate::base::body::RequestBody;
 use crate::base::exchange::Response;
 use crate::base::limits::DELETE_COLLECTION_WORKERS;
 use crate::base::status::ApiError;
-use crate::endpoints::negotiate::ListWriter;
 
 impl Handlers {
     pub(super) async fn delete_collection(
@@ -28,9 +28,9 @@ impl Handlers {
                 &[FieldError::invalid(UNSAFE_DELETE, &true.into(), detail)],
             ));
         }
-        let page = self.page(&call.kind, &list).await?;
-        let objects = self.served_page(&call.kind, &list, &page).await?;
-        let names: Vec<String> = objects.iter().map(|one| meta(one, "name").to_owned()).collect();
+        let Page { entries, meta } = self.page(&call.kind, &list).await?;
+        let entries = self.convertible(&call.kind, &list, entries).await?;
+        let names: Vec<String> = entries.iter().map(|entry| entry.name().to_owned()).collect();
         let options = &options;
         futures::stream::iter(names)
             .map(|name| async move {
@@ -42,6 +42,6 @@ impl Handlers {
             .buffer_unordered(DELETE_COLLECTION_WORKERS)
             .try_collect::<Vec<()>>()
             .await?;
-        call.output.list(&call.kind, &page.meta, ListWriter::Objects(objects))
+        call.output.send_list(&call.kind, &meta, self.stored_items(entries)).await
     }
 }

@@ -9,7 +9,7 @@ use super::{Call, Handlers, managed, meta};
 use crate::backend::objects::{ObjectAt, Objects as _};
 use crate::base::exchange::Response;
 use crate::base::status::ApiError;
-use crate::endpoints::negotiate::{ListMeta, ListWriter};
+use crate::endpoints::negotiate::{Items, ListMeta};
 
 /// Whether the request is for this kind.
 pub(super) fn is_asked(call: &Call) -> bool {
@@ -37,7 +37,7 @@ impl Handlers {
             let field = |field: &str| meta(item, field.trim_start_matches("metadata."));
             selection.labels.matches(|_| None) && selection.fields.matches(field)
         });
-        call.output.list(&call.kind, &ListMeta::default(), ListWriter::Objects(items))
+        call.output.send_list(&call.kind, &ListMeta::default(), Items::made(items)).await
     }
 
     // Differs from Kubernetes: the leader lease is checked, not a port on the server's own machine.

@@ -8,15 +8,17 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kijabi_meta::kind::Kind;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::options::{ListOptions, Match, resource_version};
 use super::{Call, Handlers, converted_fields, network_view};
-use crate::backend::cache::{Entry, HistoricalPage, Selection, WatchCache};
-use crate::backend::storage::{Client, Pages, Revision, StoreError, parse};
+use crate::backend::cache::{Entry, HistoricalPage, Selection, WatchCache, take_batch};
+use crate::backend::registry::Registry;
+use crate::backend::storage::{Client, Pages, Revision, StoreError};
 use crate::base::exchange::Response;
+use crate::base::limits::CONVERSION_BATCH_BYTES;
 use crate::base::status::ApiError;
-use crate::endpoints::negotiate::{ListMeta, ListWriter, Shape};
+use crate::base::turn::Turn;
+use crate::endpoints::negotiate::{Items, ListMeta, Shape};
 
 const TOKEN_VERSION: &str = "meta.k8s.io/v1";
 const INVALID_TOKEN: &str = "invalid continue token";
@@ -45,16 +47,15 @@ impl Handlers {
         if let Some(version) = call.info.query.get("changedAfter") {
             return Box::pin(self.list_changed(call, options, resource_version(version)?)).await;
         }
-        let page = self.page(&call.kind, &options).await?;
-        if let Some(reduce) = network_view::requested(call) {
-            return Ok(call.output.json_list(&call.kind, &page.meta, page.entries, reduce));
-        }
-        let items = if call.kind.is_storage_form() {
-            ListWriter::Cached(page.entries)
+        let Page { entries, meta } = self.page(&call.kind, &options).await?;
+        let items = if let Some(reduce) = network_view::requested(call) {
+            Items::Cached(entries.into_iter(), reduce)
+        } else if call.kind.is_storage_form() {
+            Items::cached(entries)
         } else {
-            ListWriter::Objects(self.served_page(&call.kind, &options, &page).await?)
+            self.stored_items(self.convertible(&call.kind, &options, entries).await?)
         };
-        call.output.list(&call.kind, &page.meta, items)
+        call.output.send_list(&call.kind, &meta, items).await
     }
 
     /// The stored metadata of the objects that were written after `version`, in one page. No
@@ -76,28 +77,38 @@ impl Handlers {
         let Page { mut entries, meta } = self.page(&call.kind, &options).await?;
         // A version from the future is from before a restore, and says nothing.
         entries.retain(|entry| entry.revision > version || version > meta.revision);
-        let objects = entries.iter().map(|entry| {
-            parse(&entry.encoded.metadata(form.managed).concat()).map(|it| json!({"metadata": it}))
-        });
-        let objects = objects.collect::<Result<Vec<_>, _>>();
-        let objects = objects.map_err(|error| ApiError::generic(error.to_string()))?;
-        call.output.list(&call.kind, &meta, ListWriter::Objects(objects))
+        call.output.send_list(&call.kind, &meta, Items::cached(entries)).await
     }
 
-    /// The objects of a page as objects of `kind`.
-    pub(super) async fn served_page(
+    /// The entries that the field selector selects after a webhook's conversion. All are converted
+    /// before the response begins, so that a failure gets a Status. Only the cache of conversions
+    /// keeps the results.
+    pub(super) async fn convertible(
         &self,
         kind: &Kind,
         options: &ListOptions,
-        page: &Page,
-    ) -> Result<Vec<Value>, ApiError> {
-        let stored = page.entries.iter().map(|entry| entry.object()).collect();
-        let mut objects = self.registry().all_to_served(kind, stored).await?;
-        let fields = &options.converted_fields;
-        if !fields.is_empty() {
-            objects.retain(|object| converted_fields::select(kind, fields, object));
+        entries: Vec<Arc<Entry>>,
+    ) -> Result<Vec<Arc<Entry>>, ApiError> {
+        if !Registry::needs_webhook(kind) {
+            return Ok(entries);
         }
-        Ok(objects)
+        let (mut rest, mut selected, mut turn) = (entries.into_iter(), Vec::new(), Turn::begin());
+        while rest.len() > 0 {
+            turn.yield_if_over().await;
+            let batch = take_batch(&mut rest, CONVERSION_BATCH_BYTES);
+            let objects = self.registry().all_to_served(kind, &batch).await?;
+            for (entry, object) in batch.into_iter().zip(objects) {
+                if converted_fields::select(kind, &options.converted_fields, &object) {
+                    selected.push(entry);
+                }
+            }
+        }
+        Ok(selected)
+    }
+
+    /// Items that are converted as they are sent.
+    pub(super) fn stored_items(&self, entries: Vec<Arc<Entry>>) -> Items {
+        Items::Stored(entries.into_iter(), self.0.registry.clone())
     }
 
     /// The requested page, in the storage version.
@@ -248,9 +259,11 @@ impl StoreList<'_> {
         let mut pages =
             Pages::new(self.client, &range).starting_at(range.key_at(start)).at(at).wanting(limit);
         let (mut revision, mut entries) = (at.unwrap_or_default(), Vec::new());
+        let mut turn = Turn::begin();
         while let Some(page) = pages.next().await? {
             revision = page.revision;
             for (seen, record) in (1..).zip(&page.records) {
+                turn.yield_if_over().await;
                 let Some(place) = self.cache.range().rest_of(&record.key) else { continue };
                 let entry = Entry::read(self.cache.kind(), place, record)?;
                 if self.options.selection.matches(&entry) {

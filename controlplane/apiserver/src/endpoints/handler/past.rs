@@ -1,11 +1,12 @@
 //! Get, list and watch below `/history/at/<time>`: the API as it was, in all of its output forms.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use futures::StreamExt as _;
+use futures::{Stream, StreamExt as _, stream};
 use http::StatusCode;
 use kijabi_history::{ObjectId, Past};
 
@@ -18,9 +19,43 @@ use crate::backend::storage::{Record, Revision};
 use crate::base::exchange::{self, Response};
 use crate::base::limits::{WATCH_SECONDS_MAX, WATCH_SECONDS_MIN};
 use crate::base::status::{ApiError, GroupResource};
-use crate::base::streamed::{self, Part};
-use crate::endpoints::negotiate::{ListMeta, ListWriter};
+use crate::base::streamed::{self, Collection, Part, Unsent};
+use crate::base::turn::Turn;
+use crate::endpoints::negotiate::{Items, ListMeta};
 use crate::history::{self, Reading, Visibility, key_of};
+
+/// All that a watch of the past has to send.
+struct InitialEvents {
+    items: Items,
+    writer: EventWriter,
+    /// The revision of the bookmark that follows the items.
+    bookmark: Option<Revision>,
+    turn: Turn,
+    _unsent: Unsent,
+}
+
+impl InitialEvents {
+    fn into_parts(self) -> impl Stream<Item = io::Result<Part>> + Send {
+        stream::unfold(self, |mut events| async move { Some((events.next().await?, events)) })
+    }
+
+    async fn next(&mut self) -> Option<io::Result<Part>> {
+        if self.items.is_empty() {
+            return Some(Ok(Part::Data(self.writer.bookmark(self.bookmark.take()?, true))));
+        }
+        self.turn.yield_if_over().await;
+        let batch = match self.items.next_batch(self.writer.kind()).await {
+            Ok(batch) => batch,
+            Err(error) => return Some(Err(io::Error::other(error.to_string()))),
+        };
+        let mut piece = Vec::new();
+        for item in batch {
+            let object = item.into_object(self.writer.kind());
+            piece.extend_from_slice(&self.writer.added(&object));
+        }
+        Some(Ok(Part::Data(piece.into())))
+    }
+}
 
 impl Handlers {
     /// Answers a read of the time `at`.
@@ -36,35 +71,39 @@ impl Handlers {
         if call.info.verb != "list" {
             (options.limit, options.continue_token) = (0, String::new());
         }
-        let page = self.past_page(&call, &options, at).await?;
-        let objects = self.served_page(&call.kind, &options, &page).await?;
+        let Page { entries, meta } = self.past_page(&call, &options, at).await?;
+        let mut entries = self.convertible(&call.kind, &options, entries).await?;
         match call.info.verb {
-            "list" => call.output.list(&call.kind, &page.meta, ListWriter::Objects(objects)),
+            "list" => call.output.send_list(&call.kind, &meta, self.stored_items(entries)).await,
             "get" => {
-                let object = objects.first().ok_or_else(|| call.not_found())?;
-                call.output.object(StatusCode::OK, &call.kind, object)
+                let stored = entries.first().ok_or_else(|| call.not_found())?.object();
+                let object = self.registry().shown(&call.kind, stored).await?;
+                call.output.object(StatusCode::OK, &call.kind, &object)
             }
             _ => {
                 let content_type = watch::content_type(&call)?;
                 let slot = self.watch_slot(&call.user)?;
-                let mut writer = EventWriter::new(call.kind.clone(), call.output.clone());
                 let is_new = options.resource_version.is_none_or(|version| version == Revision(0));
-                let initial =
-                    objects.iter().filter(|_| options.send_initial_events.unwrap_or(is_new));
-                let mut events: Vec<_> = initial.map(|object| writer.added(object)).collect();
-                if options.send_initial_events == Some(true) && options.bookmarks {
-                    events.push(writer.bookmark(page.meta.revision, true));
+                if !options.send_initial_events.unwrap_or(is_new) {
+                    entries.clear();
                 }
+                let marks_end = options.send_initial_events == Some(true) && options.bookmarks;
+                let mut response = exchange::with_type(StatusCode::OK, content_type, "");
+                let events = InitialEvents {
+                    items: self.stored_items(entries),
+                    writer: EventWriter::new(call.kind.clone(), call.output.clone()),
+                    bookmark: marks_end.then_some(meta.revision),
+                    turn: Turn::begin(),
+                    _unsent: Collection::mark(&mut response),
+                };
                 // The past does not change.
                 let seconds = options.timeout_seconds.unwrap_or(WATCH_SECONDS_MIN);
                 let end = async move {
                     tokio::time::sleep(Duration::from_secs(seconds.min(WATCH_SECONDS_MAX))).await;
                     drop(slot);
                 };
-                let events = futures::stream::iter(events).map(|event| Ok(Part::Data(event)));
-                let events = events.chain(futures::stream::pending()).take_until(end);
-                let events = streamed::body(events.chain(streamed::finished()));
-                Ok(exchange::with_type(StatusCode::OK, content_type, "").map(|_| events))
+                let events = events.into_parts().chain(stream::pending()).take_until(end);
+                Ok(response.map(|_| streamed::body(events.chain(streamed::finished()))))
             }
         }
     }

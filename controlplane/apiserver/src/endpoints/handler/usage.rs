@@ -8,7 +8,7 @@ use super::{Call, Handlers};
 use crate::backend::cache::Selection;
 use crate::base::exchange::Response;
 use crate::base::status::{ApiError, GroupResource};
-use crate::endpoints::negotiate::{ListMeta, ListWriter};
+use crate::endpoints::negotiate::{Items, ListMeta};
 
 const GROUP: &str = "metrics.k8s.io";
 
@@ -36,7 +36,7 @@ impl Handlers {
     pub(super) async fn list_usage(&self, call: &Call) -> Result<Response, ApiError> {
         let options = ListOptions::parse(&call.kind, &call.namespace, &call.info.query, false)?;
         let items = self.usage(call, &options.selection).await?;
-        call.output.list(&call.kind, &ListMeta::default(), ListWriter::Objects(items))
+        call.output.send_list(&call.kind, &ListMeta::default(), Items::made(items)).await
     }
 
     async fn usage(&self, call: &Call, selection: &Selection) -> Result<Vec<Value>, ApiError> {

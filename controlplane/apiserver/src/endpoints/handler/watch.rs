@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use http::{HeaderValue, StatusCode, header};
+use http::StatusCode;
 use kijabi_common::{clock, rng};
 use kijabi_meta::selector::FieldTerm;
 use kijabi_net::shares::{Shares, Slot};
@@ -18,10 +18,10 @@ use super::watch_stream::{Source, WatchStream};
 use super::{Call, Handlers, network_view};
 use crate::backend::cache::{Start, WatchCache};
 use crate::backend::storage::Revision;
-use crate::base::exchange::Response;
+use crate::base::exchange::{self, Response};
 use crate::base::limits::{WATCH_SECONDS_MAX, WATCH_SECONDS_MIN, WATCHES_MAX};
 use crate::base::status::ApiError;
-use crate::base::streamed;
+use crate::base::streamed::{self, Collection};
 use crate::base::user::{MASTERS, SERVICE_ACCOUNT_PREFIX, User};
 use crate::endpoints::negotiate::{Format, Shape};
 
@@ -75,19 +75,17 @@ impl Handlers {
         let deadline = clock::now() + Duration::from_secs(seconds.min(WATCH_SECONDS_MAX));
         let marks_initial_end = options.send_initial_events == Some(true) && options.bookmarks;
         let writer = EventWriter::new(call.kind.clone(), call.output.clone());
+        let mut response = exchange::with_type(StatusCode::OK, content_type, "");
+        let unsent = (start == Start::Existing).then(|| Collection::mark(&mut response));
         let stream = WatchStream::new(self.0.registry.clone(), source, writer, deadline)
             .with_converted_fields(options.converted_fields)
             .with_bookmarks(options.bookmarks)
-            .with_initial_end(marks_initial_end);
+            .with_initial_events(unsent, marks_initial_end);
         // The closure owns the slot for as long as the body lives.
         let pieces = stream.into_parts().inspect(move |_| {
             let _ = &slot;
         });
-        let mut response = http::Response::new(streamed::body(pieces));
-        *response.status_mut() = StatusCode::OK;
-        let content_type = HeaderValue::from_static(content_type);
-        response.headers_mut().insert(header::CONTENT_TYPE, content_type);
-        Ok(response)
+        Ok(response.map(|_| streamed::body(pieces)))
     }
 }
 

@@ -23,7 +23,8 @@ use crate::backend::storage::Revision;
 use crate::base::limits::{
     BOOKMARK_BEFORE_END, BOOKMARK_PERIOD, WATCH_WRITE_INTERVAL, WATCH_WRITES_BURST,
 };
-use crate::base::streamed::Part;
+use crate::base::streamed::{Part, Unsent};
+use crate::base::turn::Turn;
 
 /// Where a watch's events come from.
 pub(super) enum Source {
@@ -59,9 +60,12 @@ pub(super) struct WatchStream {
     bookmark: Option<Pin<Box<Sleep>>>,
     /// The last bookmark's revision, which is not repeated.
     bookmarked: Option<Revision>,
+    /// Held until the initial events are sent.
+    initial: Option<Unsent>,
     marks_initial_end: bool,
     converted_fields: FieldSelector,
     pace: Pace,
+    turn: Turn,
     ended: bool,
 }
 
@@ -96,9 +100,11 @@ impl WatchStream {
             shutdown: Box::pin(async move { shutdown.wait().await }),
             bookmark: None,
             bookmarked: None,
+            initial: None,
             marks_initial_end: false,
             converted_fields: FieldSelector::default(),
             pace: Pace { refilled_at: clock::now() },
+            turn: Turn::begin(),
             ended: false,
         }
     }
@@ -108,8 +114,8 @@ impl WatchStream {
         self
     }
 
-    pub(super) fn with_initial_end(mut self, wanted: bool) -> Self {
-        self.marks_initial_end = wanted;
+    pub(super) fn with_initial_events(mut self, unsent: Option<Unsent>, marks_end: bool) -> Self {
+        (self.initial, self.marks_initial_end) = (unsent, marks_end);
         self
     }
 
@@ -141,6 +147,9 @@ impl WatchStream {
             }
         }
         while !self.ended {
+            if matches!(&self.source, Source::Own(watcher) if watcher.has_backlog()) {
+                self.turn.yield_if_over().await;
+            }
             let piece = tokio::select! {
                 // Events come first, so their branch checks the deadline too.
                 biased;
@@ -176,8 +185,10 @@ impl WatchStream {
         match step {
             WatchItem::Events(events) if events.is_empty() => None,
             WatchItem::Events(events) => Some(self.writer.events(&events)),
-            WatchItem::InitialEnd if self.marks_initial_end => self.bookmark(true),
-            WatchItem::InitialEnd => None,
+            WatchItem::InitialEnd => {
+                drop(self.initial.take());
+                if self.marks_initial_end { self.bookmark(true) } else { None }
+            }
             WatchItem::Failed(error) => {
                 self.ended = true;
                 Some(self.writer.error(&error))

@@ -1,245 +1,248 @@
-//! Serializes lists.
+//! Sends every list: piece by piece, as the client reads, and yielding between pieces.
 //!
-//! Items of built-in kinds omit `kind` and `apiVersion`. The cached JSON is laid out so that these
-//! can be skipped without decoding.
+//! A short list is one body with a length. A longer one is a stream, whose status has already been
+//! sent when an item fails, so it then ends in an error and without its tail.
 
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::io;
 
-use bytes::Bytes;
+use futures::{StreamExt as _, stream};
 use http::StatusCode;
-use http_body::{Body, Frame, SizeHint};
-use http_body_util::BodyExt as _;
-use kijabi_meta::codec::protobuf;
-use kijabi_meta::kind::Kind;
-use serde_json::{Map, Value, json};
+use kijabi_meta::kind::KindRef;
 
-use super::{Format, Output, Shape, partial_metadata, table};
-use crate::backend::cache::Entry;
-use crate::backend::storage::{EncodedObject, ManagedFields, Revision};
+use super::{Format, Items, ListEncoder, ListMeta, Output};
 use crate::base::exchange::{self, Response};
-use crate::base::limits::{LIST_PIECE_BYTES, TYPICAL_OBJECT_BYTES};
+use crate::base::limits::{LIST_PIECE_BYTES, RESPONSE_SMALL_BYTES_MAX};
 use crate::base::status::ApiError;
+use crate::base::streamed::{self, Collection, Part, Unsent};
+use crate::base::turn::Turn;
 
-type Shown = fn(&Entry) -> &EncodedObject;
-
-/// The metadata of a list.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ListMeta {
-    /// The revision of the list.
-    pub revision: Revision,
-    /// Where the next page begins, empty if there is none.
-    pub next: String,
-    /// How many objects follow, if that is known.
-    pub remaining: Option<i64>,
+/// The items of a list that are not encoded yet.
+struct Pieces {
+    kind: KindRef,
+    items: Items,
+    encoder: ListEncoder,
+    turn: Turn,
 }
 
-impl ListMeta {
-    fn value(&self) -> Value {
-        let mut meta = Map::new();
-        meta.insert("resourceVersion".into(), self.revision.to_string().into());
-        if !self.next.is_empty() {
-            meta.insert("continue".into(), self.next.as_str().into());
-        }
-        if let Some(remaining) = self.remaining {
-            meta.insert("remainingItemCount".into(), remaining.into());
-        }
-        Value::Object(meta)
-    }
-}
-
-/// The objects of a list: cached ones in the form they are asked in, or converted ones.
-#[derive(Debug)]
-pub enum ListWriter {
-    /// As they are cached.
-    Cached(Vec<Arc<Entry>>),
-    /// Converted for this response.
-    Objects(Vec<Value>),
-}
-
-impl ListWriter {
-    fn objects(self) -> Vec<Value> {
-        match self {
-            Self::Cached(entries) => entries.iter().map(|entry| entry.object()).collect(),
-            Self::Objects(objects) => objects,
-        }
-    }
+/// What follows the first piece of a long list.
+struct Rest {
+    pieces: Pieces,
+    /// The bytes of items that the head has announced and that are not sent yet.
+    announced: Option<usize>,
+    tail: Option<Vec<u8>>,
+    _unsent: Unsent,
 }
 
 impl Output {
-    /// A response with the bytes that `shown` returns for each entry.
-    pub(crate) fn json_list(
+    /// A response with a list.
+    pub(crate) async fn send_list(
         &self,
-        kind: &Kind,
+        kind: &KindRef,
         meta: &ListMeta,
-        entries: Vec<Arc<Entry>>,
-        shown: Shown,
-    ) -> Response {
-        let body = JsonList::new(kind, meta, entries, self.form.managed, shown).boxed_unsync();
-        exchange::with_type(StatusCode::OK, Format::Json.content_type(), "").map(|_| body)
+        items: Items,
+    ) -> Result<Response, ApiError> {
+        let encoder = ListEncoder::new(self, meta, matches!(items, Items::Cached(..)))?;
+        let mut pieces = Pieces { kind: kind.clone(), items, encoder, turn: Turn::begin() };
+        let mut first = pieces.next(RESPONSE_SMALL_BYTES_MAX).await?;
+        let content_type = self.form.format.content_type();
+        if pieces.items.is_empty() {
+            let whole = pieces.encoder.whole(kind, &first);
+            return Ok(exchange::with_type(StatusCode::OK, content_type, whole));
+        }
+        let announced = match self.form.format {
+            Format::Protobuf => Some(pieces.measure().await?),
+            Format::Json | Format::Yaml => None,
+        };
+        let items_bytes = first.len() + announced.unwrap_or_default();
+        let [mut head, tail] = pieces.encoder.head_and_tail(kind, items_bytes);
+        head.append(&mut first);
+        let mut response = exchange::with_type(StatusCode::OK, content_type, "");
+        let rest =
+            Rest { pieces, announced, tail: Some(tail), _unsent: Collection::mark(&mut response) };
+        let rest = stream::unfold(rest, |mut rest| async move {
+            let part = rest.next().await.map_err(|error| {
+                tracing::warn!(resource = rest.pieces.kind.plural, %error, "a list was cut short");
+                io::Error::other(error.to_string())
+            });
+            Some((part, rest))
+        });
+        let parts = stream::iter([Ok(Part::Data(head.into()))]).chain(rest);
+        Ok(response.map(|_| streamed::body(parts)))
+    }
+}
+
+impl Pieces {
+    /// Encodes items until they have more than `bytes`, or none is left.
+    async fn next(&mut self, bytes: usize) -> Result<Vec<u8>, ApiError> {
+        let mut piece = Vec::new();
+        while piece.len() <= bytes && !self.items.is_empty() {
+            let batch = self.items.next_batch(&self.kind).await?;
+            for item in batch {
+                self.turn.yield_if_over().await;
+                self.encoder.put(&mut piece, &self.kind, item);
+            }
+        }
+        Ok(piece)
     }
 
-    /// A response with a list.
-    pub fn list(
-        &self,
-        kind: &Kind,
-        meta: &ListMeta,
-        items: ListWriter,
-    ) -> Result<Response, ApiError> {
-        let value = match (self.form.shape, items) {
-            (Shape::Object, ListWriter::Cached(entries))
-                if self.form.format == Format::Json && !self.pretty =>
-            {
-                return Ok(self.json_list(kind, meta, entries, |entry| &entry.encoded));
+    /// The size of the remaining items, which protobuf needs before the first. They are encoded
+    /// twice so that they need not be kept.
+    async fn measure(&self) -> Result<usize, ApiError> {
+        let (kind, items, encoder) = (self.kind.clone(), self.items.clone(), self.encoder.clone());
+        let (mut copy, mut bytes) = (Self { kind, items, encoder, turn: Turn::begin() }, 0);
+        while !copy.items.is_empty() {
+            bytes += copy.next(LIST_PIECE_BYTES).await?.len();
+        }
+        Ok(bytes)
+    }
+}
+
+impl Rest {
+    async fn next(&mut self) -> Result<Part, ApiError> {
+        if self.pieces.items.is_empty() {
+            return Ok(self.tail.take().map_or(Part::Finished, |tail| Part::Data(tail.into())));
+        }
+        let piece = self.pieces.next(LIST_PIECE_BYTES).await?;
+        if let Some(announced) = self.announced {
+            let left = announced.checked_sub(piece.len());
+            self.announced = left.filter(|left| (*left == 0) == self.pieces.items.is_empty());
+            if self.announced.is_none() {
+                return Err(ApiError::generic("a repeated conversion gave another result"));
             }
-            (Shape::Object, items) if self.form.format == Format::Protobuf => {
-                let body = protobuf_list(kind, meta, &items);
-                return Ok(exchange::with_type(StatusCode::OK, protobuf::MEDIA_TYPE, body));
+        }
+        Ok(Part::Data(piece.into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+    use futures::TryStreamExt as _;
+    use http_body::Body as _;
+    use http_body_util::BodyExt as _;
+    use kijabi_meta::catalogue;
+    use serde_json::{Value, json};
+
+    use super::super::{IncludeObject, ListWriter, Negotiated, Shape, partial_metadata, table};
+    use super::*;
+    use crate::backend::cache::Entry;
+    use crate::backend::storage::Revision;
+
+    fn config_maps(count: usize) -> (KindRef, Vec<Arc<Entry>>) {
+        let kind = catalogue::lookup("", "v1", "configmaps").unwrap();
+        let entry = |number| {
+            let name = format!("m{number}");
+            let notes = json!({"lines": "a\n\n []\n\n", "long": "x".repeat(20_000)});
+            let object = json!({"kind": "ConfigMap", "apiVersion": "v1", "data": {"k": "- "},
+                "metadata": {"name": name, "annotations": notes, "finalizers": ["a/b"]}});
+            Arc::new(Entry::new(kind, &name, Revision(7), &object))
+        };
+        (kind.into(), (0..count).map(entry).collect())
+    }
+
+    fn output(format: Format, shape: Shape, pretty: bool) -> Output {
+        let form = Negotiated { format, shape, ..Negotiated::default() };
+        Output { form, include: IncludeObject::Metadata, pretty, now: Some(0) }
+    }
+
+    fn as_one_value(output: &Output, kind: &KindRef, objects: &[Value]) -> Value {
+        let mut list = match output.form.shape {
+            Shape::Table(version) => {
+                let rows = objects.iter().map(|it| table::row(kind, version, output, it));
+                table::table(kind, version, true, rows.collect())
             }
-            (Shape::Object, items) => {
-                let objects = items.objects().into_iter().map(|object| self.trimmed(object));
-                plain_list(kind, meta, objects.collect())
+            Shape::MetadataList(version) => {
+                let items: Value = objects.iter().map(|it| partial_metadata(it, version)).collect();
+                let kind = "PartialObjectMetadataList";
+                json!({"kind": kind, "apiVersion": "meta.k8s.io/v1", "items": items})
             }
-            (Shape::Table(version), items) => {
-                let objects = items.objects();
-                let mut table = table::table(kind, version, true, self, &objects);
-                table["metadata"] = meta.value();
-                table
-            }
-            (Shape::MetadataList(version), items) => {
-                let objects = items.objects();
-                let parts =
-                    objects.iter().map(|object| self.trimmed(partial_metadata(object, version)));
-                json!({
-                    "kind": "PartialObjectMetadataList",
-                    "apiVersion": format!("meta.k8s.io/{version}"),
-                    "metadata": meta.value(),
-                    "items": parts.collect::<Vec<_>>(),
-                })
-            }
-            (Shape::Metadata(_), _) => {
-                return Err(ApiError::not_acceptable_transform(
-                    "you requested PartialObjectMetadata, but the requested object is a list",
-                ));
+            _ => {
+                let item = |it: &Value| json!({"metadata": it["metadata"], "data": it["data"]});
+                let items: Value = objects.iter().map(item).collect();
+                json!({"kind": "ConfigMapList", "apiVersion": "v1", "items": items})
             }
         };
-        Ok(self.plain(StatusCode::OK, &value))
+        list["metadata"] =
+            json!({"resourceVersion": "9", "continue": "c", "remainingItemCount": 3});
+        list
     }
-}
 
-fn plain_list(kind: &Kind, meta: &ListMeta, mut items: Vec<Value>) -> Value {
-    for item in &mut items {
-        if kind.custom.is_none()
-            && let Some(fields) = item.as_object_mut()
+    async fn bytes(response: Response) -> Bytes {
+        response.into_body().collect().await.unwrap().to_bytes()
+    }
+
+    #[tokio::test]
+    async fn the_pieces_are_the_encoding_of_the_whole_list_in_every_form() {
+        let meta = ListMeta { revision: Revision(9), next: "c".into(), remaining: Some(3) };
+        let formats = [
+            (Format::Json, false),
+            (Format::Json, true),
+            (Format::Yaml, true),
+            (Format::Protobuf, false),
+        ];
+        let outputs = [Shape::Object, Shape::Table("v1"), Shape::MetadataList("v1")]
+            .into_iter()
+            .flat_map(|shape| formats.map(|(format, pretty)| output(format, shape, pretty)))
+            .filter(|it| (it.form.format, it.form.shape) != (Format::Protobuf, Shape::Table("v1")));
+        for (output, count) in outputs.flat_map(|it| [0, 1, 2, 20].map(|count| (it.clone(), count)))
         {
-            fields.remove("kind");
-            fields.remove("apiVersion");
-        }
-    }
-    let mut metadata = meta.value();
-    if kind.custom.is_some() && meta.next.is_empty() {
-        metadata["continue"] = "".into();
-    }
-    json!({
-        "kind": kind.list_kind(),
-        "apiVersion": kind.api_version(),
-        "metadata": metadata,
-        "items": items,
-    })
-}
-
-/// The same as [`plain_list`] in protobuf, which only built-in kinds have.
-fn protobuf_list(kind: &Kind, meta: &ListMeta, items: &ListWriter) -> Vec<u8> {
-    let target = kind.schema_type();
-    let (api_version, list_kind) = (kind.api_version(), kind.list_kind());
-    let list = |items: &[&[u8]]| {
-        protobuf::list(&api_version, &list_kind, &meta.value(), items.iter().copied())
-    };
-    match items {
-        ListWriter::Cached(entries) => {
-            list(&entries.iter().map(|entry| entry.message(target)).collect::<Vec<_>>())
-        }
-        ListWriter::Objects(objects) => {
-            let made: Vec<_> = objects.iter().map(|one| protobuf::item(one, target)).collect();
-            list(&made.iter().map(Vec::as_slice).collect::<Vec<_>>())
-        }
-    }
-}
-
-/// The same as [`plain_list`] from cached bytes, copied piece by piece as the client reads.
-struct JsonList {
-    /// Empty once it is sent.
-    head: String,
-    entries: std::vec::IntoIter<Arc<Entry>>,
-    managed: ManagedFields,
-    shown: Shown,
-    /// Bytes not sent yet.
-    remaining: usize,
-}
-
-impl JsonList {
-    const TAIL: &[u8] = b"]}\n";
-
-    fn new(
-        kind: &Kind,
-        meta: &ListMeta,
-        entries: Vec<Arc<Entry>>,
-        managed: ManagedFields,
-        shown: Shown,
-    ) -> Self {
-        let head = format!(
-            r#"{{"kind":"{}","apiVersion":"{}","metadata":{},"items":["#,
-            kind.list_kind(),
-            kind.api_version(),
-            meta.value()
-        );
-        let items = entries.iter().flat_map(|entry| shown(entry).item(managed));
-        let braces_and_commas = (entries.len() * 2).saturating_sub(1);
-        let remaining = head.len()
-            + items.map(<[u8]>::len).sum::<usize>()
-            + braces_and_commas
-            + Self::TAIL.len();
-        Self { head, entries: entries.into_iter(), managed, shown, remaining }
-    }
-
-    fn next_piece(&mut self) -> Bytes {
-        let mut out =
-            Vec::with_capacity(self.remaining.min(LIST_PIECE_BYTES + TYPICAL_OBJECT_BYTES));
-        out.extend_from_slice(std::mem::take(&mut self.head).as_bytes());
-        while out.len() < LIST_PIECE_BYTES
-            && let Some(entry) = self.entries.next()
-        {
-            let [head, tail] = (self.shown)(&entry).item(self.managed);
-            let comma: &[u8] = if self.entries.len() > 0 { b"," } else { b"" };
-            for part in [b"{", head, tail, comma] {
-                out.extend_from_slice(part);
+            let (kind, entries) = config_maps(count);
+            let objects: Vec<Value> = entries.iter().map(|entry| entry.object()).collect();
+            let whole = as_one_value(&output, &kind, &objects);
+            let wanted = bytes(output.plain(StatusCode::OK, &whole)).await;
+            let made = output.send_list(&kind, &meta, Items::made(objects.clone())).await.unwrap();
+            assert_eq!(made.body().size_hint().exact().is_none(), count == 20, "{output:?}");
+            assert!(bytes(made).await == wanted, "{count} in {output:?}");
+            let released = output.list(&kind, &meta, ListWriter::Objects(objects)).unwrap();
+            assert!(bytes(released).await == wanted, "{count} in {output:?}");
+            let cached = output.send_list(&kind, &meta, Items::cached(entries)).await.unwrap();
+            let cached = bytes(cached).await;
+            if output.is_verbatim(&kind) {
+                assert!(cached.starts_with(br#"{"kind":"ConfigMapList","apiVersion":"v1","#));
+                assert!(serde_json::from_slice::<Value>(&cached).unwrap() == whole, "{count}");
+            } else {
+                assert!(cached == wanted, "{count} cached in {output:?}");
             }
         }
-        if self.entries.len() == 0 {
-            out.extend_from_slice(Self::TAIL);
+    }
+
+    #[tokio::test]
+    async fn a_list_is_encoded_only_as_far_as_it_is_read() {
+        let (kind, entries) = config_maps(100);
+        let last = Arc::downgrade(&entries[99]);
+        let (output, meta) = (output(Format::Yaml, Shape::Object, false), ListMeta::default());
+        let response = output.send_list(&kind, &meta, Items::cached(entries)).await.unwrap();
+        let collection = response.extensions().get::<Collection>().unwrap().clone();
+        let mut pieces = response.into_body().into_data_stream();
+        for _ in 0..5 {
+            let piece = pieces.try_next().await.unwrap().unwrap();
+            assert!(piece.len() < 2 * RESPONSE_SMALL_BYTES_MAX, "{}", piece.len());
         }
-        self.remaining -= out.len();
-        out.into()
-    }
-}
-
-impl Body for JsonList {
-    type Data = Bytes;
-    type Error = std::io::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<std::io::Result<Frame<Bytes>>>> {
-        Poll::Ready((self.remaining > 0).then(|| Ok(Frame::data(self.next_piece()))))
+        assert!(last.upgrade().is_some() && !collection.is_sent());
+        while pieces.try_next().await.unwrap().is_some() {}
+        assert!(last.upgrade().is_none() && collection.is_sent());
     }
 
-    fn is_end_stream(&self) -> bool {
-        self.remaining == 0
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.remaining as u64)
+    #[tokio::test]
+    async fn items_of_another_size_than_was_announced_fail_the_list() {
+        for difference in [-1, 0, 1] {
+            let (kind, entries) = config_maps(10);
+            let output = output(Format::Protobuf, Shape::Object, false);
+            let encoder = ListEncoder::new(&output, &ListMeta::default(), true).unwrap();
+            let pieces =
+                Pieces { kind, items: Items::cached(entries), encoder, turn: Turn::begin() };
+            let announced = pieces.measure().await.unwrap().checked_add_signed(difference);
+            let unsent = Collection::mark(&mut exchange::text(StatusCode::OK, ""));
+            let mut rest = Rest { pieces, announced, tail: None, _unsent: unsent };
+            let is_whole = loop {
+                match rest.next().await {
+                    Ok(Part::Data(_)) => {}
+                    end => break end.is_ok(),
+                }
+            };
+            assert_eq!(is_whole, difference == 0);
+        }
     }
 }

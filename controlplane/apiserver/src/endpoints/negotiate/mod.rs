@@ -2,12 +2,18 @@
 //! metadata. An unsupported combination is skipped in favour of the client's next choice.
 
 mod accept;
+mod items;
 mod list;
+mod list_encoder;
 mod table;
 
 pub use accept::{Format, Negotiated, Offer, Shape};
-pub use list::{ListMeta, ListWriter};
+pub(crate) use items::{Item, Items};
+pub(crate) use list_encoder::ListEncoder;
+pub use list_encoder::ListMeta;
 pub use table::{IncludeObject, partial_metadata};
+
+pub use crate::compat::ListWriter;
 
 use std::borrow::Cow;
 
@@ -117,7 +123,8 @@ impl Output {
             }
             Shape::Object => Ok(Cow::Owned(self.trimmed(object.clone()))),
             Shape::Table(version) => {
-                let mut table = table::table(kind, version, headers, self, [object]);
+                let rows = vec![table::row(kind, version, self, object)];
+                let mut table = table::table(kind, version, headers, rows);
                 table["metadata"] =
                     json!({"resourceVersion": object["metadata"]["resourceVersion"]});
                 Ok(Cow::Owned(table))

@@ -37,39 +37,34 @@ impl IncludeObject {
     }
 }
 
-/// A table of `objects`; its metadata is the caller's.
-pub(super) fn table<'a>(
-    kind: &Kind,
-    version: &str,
-    headers: bool,
-    output: &super::Output,
-    objects: impl IntoIterator<Item = &'a Value>,
-) -> Value {
-    let now = output.now.unwrap_or_else(clock::wall_ms);
-    let now = Timestamp::from_millisecond(now as i64).unwrap_or(Timestamp::UNIX_EPOCH);
-    let rows: Vec<Value> = objects
-        .into_iter()
-        .map(|object| {
-            let beside = match output.include {
-                IncludeObject::None => Value::Null,
-                IncludeObject::Metadata => partial_metadata(object, version),
-                IncludeObject::Object => object.clone(),
-            };
-            let mut row = json!({"cells": kind.rules().row(object, now), "object": beside});
-            let conditions = kind.rules().row_conditions(object);
-            if !conditions.is_empty() {
-                row["conditions"] = conditions.into();
-            }
-            row
-        })
-        .collect();
-    json!({
+/// A table of `rows`; its metadata is the caller's.
+pub(super) fn table(kind: &Kind, version: &str, headers: bool, rows: Vec<Value>) -> Value {
+    let mut table = json!({
         "kind": "Table",
         "apiVersion": format!("meta.k8s.io/{version}"),
         "metadata": {},
         "columnDefinitions": if headers { columns(kind) } else { Value::Null },
-        "rows": rows,
-    })
+    });
+    table["rows"] = rows.into();
+    table
+}
+
+/// The row of an object.
+pub(super) fn row(kind: &Kind, version: &str, output: &super::Output, object: &Value) -> Value {
+    let now = output.now.unwrap_or_else(clock::wall_ms);
+    let now = Timestamp::from_millisecond(now as i64).unwrap_or(Timestamp::UNIX_EPOCH);
+    let beside = match output.include {
+        IncludeObject::None => Value::Null,
+        IncludeObject::Metadata => partial_metadata(object, version),
+        IncludeObject::Object => object.clone(),
+    };
+    let cells = Value::Array(kind.rules().row(object, now));
+    let mut row = Value::from_iter([("cells", cells), ("object", beside)]);
+    let conditions = kind.rules().row_conditions(object);
+    if !conditions.is_empty() {
+        row["conditions"] = conditions.into();
+    }
+    row
 }
 
 fn columns(kind: &Kind) -> Value {

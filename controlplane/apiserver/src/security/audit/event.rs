@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use http::StatusCode;
+use http::{HeaderValue, StatusCode};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
-use kijabi_common::clock;
+use kijabi_common::{clock, tasks};
 use kijabi_meta::codec::{self, protobuf};
 use serde_json::{Map, Value, json};
 
@@ -15,7 +15,7 @@ use crate::base::body;
 use crate::base::exchange::{self, Response, Warnings};
 use crate::base::request::RequestInfo;
 use crate::base::status::ApiError;
-use crate::base::streamed;
+use crate::base::streamed::{self, Collection};
 use crate::base::user::{User, user_info};
 
 /// The audit event of a request in progress.
@@ -166,7 +166,7 @@ impl Record {
         mut self,
         notes: &Warnings,
         is_stream: bool,
-        mut response: Response,
+        response: Response,
     ) -> Response {
         self.add_annotations(notes);
         self.set_status(&response);
@@ -180,18 +180,13 @@ impl Record {
             });
         }
         let is_unknown = response.status() == StatusCode::UNAUTHORIZED;
-        let mut end =
+        let end =
             End(self, if is_unknown { Stage::ResponseStarted } else { Stage::ResponseComplete });
         if end.0.scope.level == Level::RequestResponse
             && response.extensions().get::<crate::base::exchange::Confidential>().is_none()
-            && response.body().size_hint().exact().is_some()
+            && (response.body().size_hint().exact().is_some() || Collection::is_in(&response))
         {
-            let object;
-            (response, object) = read(response).await;
-            if let Some(object) = object {
-                let object = end.0.shown(object);
-                end.0.event.insert("responseObject".into(), object);
-            }
+            return end.with_object(response).await;
         }
         response
     }
@@ -203,23 +198,48 @@ fn remove_managed_fields(object: &mut Value) {
     }
 }
 
-/// Buffers a response and decodes its object.
-async fn read(response: Response) -> (Response, Option<Value>) {
-    let (parts, content) = response.into_parts();
-    let Ok(bytes) = content.collect().await.map(http_body_util::Collected::to_bytes) else {
-        return (http::Response::from_parts(parts, body::full("")), None);
-    };
-    let content_type = parts.headers.get(http::header::CONTENT_TYPE);
-    let object = match content_type.and_then(|one| one.to_str().ok()) {
-        Some(protobuf::MEDIA_TYPE) => codec::decode_stored(&bytes).ok(),
-        Some(json) if json.starts_with("application/json") => serde_json::from_slice(&bytes).ok(),
+fn decode(content_type: Option<&HeaderValue>, bytes: &[u8]) -> Option<Value> {
+    match content_type.and_then(|one| one.to_str().ok()) {
+        Some(protobuf::MEDIA_TYPE) => codec::decode_stored(bytes).ok(),
+        Some(json) if json.starts_with("application/json") => serde_json::from_slice(bytes).ok(),
         _ => None,
-    };
-    (http::Response::from_parts(parts, body::full(bytes)), object)
+    }
 }
 
 /// Logs the last stage when it is dropped.
 struct End(Record, Stage);
+
+impl End {
+    /// Buffers a response and logs its object.
+    async fn with_object(mut self, response: Response) -> Response {
+        let is_long = Collection::is_in(&response);
+        let (parts, content) = response.into_parts();
+        let bytes = match content.collect().await {
+            Ok(collected) => collected.to_bytes(),
+            Err(error) => {
+                let failure = exchange::error(&ApiError::generic(error.to_string()));
+                self.0.set_status(&failure);
+                return failure;
+            }
+        };
+        let content_type = parts.headers.get(http::header::CONTENT_TYPE).cloned();
+        let response = http::Response::from_parts(parts, body::full(bytes.clone()));
+        let log = move || {
+            if let Some(object) = decode(content_type.as_ref(), &bytes) {
+                let object = self.0.shown(object);
+                self.0.event.insert("responseObject".into(), object);
+            }
+            drop(self);
+        };
+        if is_long {
+            // Decoding a whole list would stall the other tasks of this thread.
+            let _ = tasks::blocking(log).await;
+        } else {
+            log();
+        }
+        response
+    }
+}
 
 impl Drop for End {
     fn drop(&mut self) {

@@ -6,6 +6,7 @@
 
 mod compress;
 mod decorate;
+pub(crate) mod delivery;
 mod inflight;
 
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use crate::base::exchange::{self, ApiRequest, AuditLevel, Response, Warnings};
 use crate::base::failures::Source;
 use crate::base::request::RequestInfo;
 use crate::base::status::ApiError;
+use crate::base::streamed::Collection;
 use crate::base::user::{PeerIdentity, User};
 use crate::endpoints::negotiate;
 use crate::endpoints::router::Router;
@@ -31,7 +33,7 @@ use crate::security::audit::{Audit, ClientAddress, Record, RequestMetadata};
 use crate::security::authn::Authenticator;
 use crate::security::authz::Authorizer;
 use crate::security::impersonation;
-use crate::serve::flowcontrol::FlowControl;
+use crate::serve::flowcontrol::{Admitted, FlowControl};
 
 pub use inflight::InFlight;
 
@@ -88,6 +90,7 @@ impl Filters {
             RequestMetadata::new(id, &parts.uri, &parts.headers, parts.extensions.get().copied())
         });
         let mut audit_context = AuditContext { metadata, record: None, notes: warnings.clone() };
+        let mut seats = None;
         let parsed = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query());
         let (response, info) = match parsed {
             Ok(info) => {
@@ -100,7 +103,7 @@ impl Filters {
                     warnings: warnings.clone(),
                     upgrade: parts.extensions.remove(),
                 };
-                let admitted = self.check(peer, &info, request, &mut audit_context);
+                let admitted = self.check(peer, &info, request, &mut audit_context, &mut seats);
                 let response = match panics::catch_async("request", admitted).await {
                     Ok(answer) => answer.unwrap_or_else(|error| exchange::error(&error)),
                     Err(panic) => panicked(&panic, &info, &mut audit_context),
@@ -126,7 +129,7 @@ impl Filters {
         Metrics::observe_sli(&info, served, took.saturating_sub(warnings.waiting()));
         let response = negotiate::error_as_accepted(response, accept.as_ref());
         let mut response = decorate::decorate(response, &audit_id, &warnings);
-        if takes_gzip {
+        if takes_gzip && !(info.is_long_running() && Collection::is_in(&response)) {
             response = compress::compressed(response).await;
         }
         if is_head {
@@ -134,17 +137,23 @@ impl Filters {
         }
         if info.is_long_running() && response.status().is_success() {
             let open = self.metrics.open_stream(&info, served);
-            return decorate::end_with(response, self.shutdown.clone(), open, info.verb == "watch");
+            let is_watch = info.verb == "watch";
+            response = decorate::end_with(response, self.shutdown.clone(), open, is_watch);
         }
-        response
+        match seats {
+            Some(seats) => delivery::paced(response, seats, self.request_timeout),
+            None => response,
+        }
     }
 
+    /// A response that has yet to be encoded leaves its seats in `seats`.
     async fn check(
         &self,
         peer: &PeerIdentity,
         info: &RequestInfo,
         mut request: ApiRequest,
         audit_context: &mut AuditContext,
+        seats: &mut Option<Admitted>,
     ) -> Result<Response, ApiError> {
         request.user = self.authenticate(peer, &mut request, audit_context).await?;
         if info.is_long_running() && info.verb != "watch" {
@@ -158,12 +167,12 @@ impl Filters {
             }
         };
         let _counted = self.in_flight.enter(info, &self.metrics);
-        // A watch releases its seats when its response starts.
         let client = (info.path == crate::endpoints::issuer::CA_PATH)
             .then(|| request.warnings.caller().address);
         let answer = self.answer(info, request).await;
         let mut answer = answer.unwrap_or_else(|error| exchange::error(&error));
         admitted.mark(&mut answer);
+        *seats = Collection::is_in(&answer).then_some(admitted);
         // A machine that joins learns from it whether it is behind NAT.
         if let Some(seen) = client.flatten().and_then(|it| it.ip().to_string().parse().ok()) {
             answer.headers_mut().insert("x-kijabi-client-address", seen);

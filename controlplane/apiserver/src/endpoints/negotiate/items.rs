@@ -1,0 +1,94 @@
+//! The objects of a collection, which are decoded and converted only as they are sent.
+
+use std::sync::Arc;
+use std::vec::IntoIter;
+
+use kijabi_meta::kind::Kind;
+use serde_json::Value;
+
+use crate::backend::cache::{Entry, take_batch};
+use crate::backend::objects::served;
+use crate::backend::registry::Registry;
+use crate::backend::storage::EncodedObject;
+use crate::base::limits::{CONVERSION_BATCH_BYTES, LIST_PIECE_BYTES};
+use crate::base::status::ApiError;
+
+/// Chooses one of an entry's cached encodings.
+type View = fn(&Entry) -> &EncodedObject;
+
+/// The objects that have yet to be sent. A clone shares them.
+#[derive(Clone)]
+pub(crate) enum Items {
+    /// In the served version, so that their cached encodings can be copied.
+    Cached(IntoIter<Arc<Entry>>, View),
+    /// In any stored version.
+    Stored(IntoIter<Arc<Entry>>, Arc<Registry>),
+    /// Made for this response.
+    Made(IntoIter<Arc<Value>>),
+}
+
+/// One object of [`Items`].
+pub(crate) enum Item {
+    Cached(Arc<Entry>, View),
+    /// It needs no webhook to be converted.
+    Stored(Arc<Entry>),
+    Served(Value),
+}
+
+impl Items {
+    pub(crate) fn cached(entries: Vec<Arc<Entry>>) -> Self {
+        Self::Cached(entries.into_iter(), |entry| &entry.encoded)
+    }
+
+    pub(crate) fn made(objects: Vec<Value>) -> Self {
+        Self::Made(objects.into_iter().map(Arc::new).collect::<Vec<_>>().into_iter())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        match self {
+            Self::Cached(entries, _) | Self::Stored(entries, _) => entries.len() == 0,
+            Self::Made(objects) => objects.len() == 0,
+        }
+    }
+
+    /// The next few objects. Only those from a conversion webhook are already decoded.
+    pub(crate) async fn next_batch(&mut self, kind: &Kind) -> Result<Vec<Item>, ApiError> {
+        Ok(match self {
+            Self::Cached(entries, view) => {
+                let batch = take_batch(entries, LIST_PIECE_BYTES);
+                batch.into_iter().map(|entry| Item::Cached(entry, *view)).collect()
+            }
+            Self::Stored(entries, registry) if Registry::needs_webhook(kind) => {
+                let batch = take_batch(entries, CONVERSION_BATCH_BYTES);
+                registry.all_to_served(kind, &batch).await?.into_iter().map(Item::Served).collect()
+            }
+            Self::Stored(entries, _) => {
+                take_batch(entries, LIST_PIECE_BYTES).into_iter().map(Item::Stored).collect()
+            }
+            Self::Made(objects) => {
+                objects.take(1).map(Arc::unwrap_or_clone).map(Item::Served).collect()
+            }
+        })
+    }
+}
+
+impl Item {
+    /// The object in the version of `kind`.
+    pub(crate) fn into_object(self, kind: &Kind) -> Value {
+        match self {
+            Self::Cached(entry, _) => entry.object(),
+            Self::Stored(entry) => served(kind, entry.object()),
+            Self::Served(object) => object,
+        }
+    }
+
+    /// The cached encoding, if its metadata is that of the served object. A custom kind's schema
+    /// neither prunes nor defaults metadata, but built-in conversions change annotations.
+    pub(super) fn with_served_metadata(&self, kind: &Kind) -> Option<&EncodedObject> {
+        match self {
+            Self::Cached(entry, view) => Some(view(entry)),
+            Self::Stored(entry) if kind.custom.is_some() => Some(&entry.encoded),
+            Self::Stored(_) | Self::Served(_) => None,
+        }
+    }
+}
