@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use http::header::{ACCEPT, HeaderValue};
 use kijabi_common::config_text;
 use kijabi_common::metrics::Component;
-pub(crate) use kijabi_store::runtime::run;
+pub(crate) use kijabi_store::runtime::{on_store_threads, run};
 use kube::Client;
 use kube::client::Body;
 

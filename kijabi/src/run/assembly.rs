@@ -110,7 +110,7 @@ impl Assembly {
         config: kijabi_server::Config,
         options: Options,
     ) -> Result<&Member, StartError> {
-        let member = Member::start_with(config, options).await?;
+        let member = component::on_store_threads(Member::start_with(config, options)).await?;
         assert!(self.0.store.set(member).is_ok(), "an assembly has one store member");
         Ok(self.0.store.wait().await)
     }

@@ -2,12 +2,16 @@
 //!
 //! The first SIGTERM or SIGINT starts a graceful shutdown; a second one exits without waiting.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::future::LocalBoxFuture;
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_server::logging::lines;
+use parking_lot::Mutex;
+use tokio::runtime::{Handle, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Signals this soon after the first count as the same request.
@@ -17,6 +21,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long detached tasks get to finish.
 const END_MAX: Duration = Duration::from_secs(1);
+
+/// The runtime of [`on_store_threads`], from its first use until [`run`] ends.
+static STORE_RUNTIME: Mutex<Option<Runtime>> = Mutex::new(None);
 
 /// Configures memory and name lookups. Call it before a second thread starts.
 pub fn prepare_process() {
@@ -40,11 +47,7 @@ type Role<'a> = Box<dyn FnOnce(Shutdown) -> LocalBoxFuture<'a, anyhow::Result<()
 fn run_boxed(role: Role<'_>) -> anyhow::Result<()> {
     // Every role's TLS uses the same provider; an earlier call has already installed it.
     let _ = kijabi_net::tls::provider().install_default();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .on_thread_park(kijabi_allocator::give_back)
-        .build()
-        .context("cannot start the async runtime")?;
+    let runtime = runtime_builder().build().context("cannot start the async runtime")?;
     let result = runtime.block_on(async {
         let shutdown = Shutdown::new();
         let mut terminate = signal(SignalKind::terminate()).context("cannot watch signals")?;
@@ -75,5 +78,38 @@ fn run_boxed(role: Role<'_>) -> anyhow::Result<()> {
     // Blocking threads need not be awaited. But the store's database closes with its last task, and
     // must close before the process exits, or its threads would use freed state.
     runtime.shutdown_timeout(END_MAX);
+    let of_store = STORE_RUNTIME.lock().take();
+    if let Some(runtime) = of_store {
+        runtime.shutdown_timeout(END_MAX);
+    }
     result
+}
+
+fn runtime_builder() -> tokio::runtime::Builder {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder.enable_all().on_thread_park(kijabi_allocator::give_back);
+    builder
+}
+
+/// Awaits `start`, whose tasks, sockets and timers get threads that no other role uses. Otherwise a
+/// busy handler could delay Raft's heartbeats. `start` itself stays in the caller's task, so it is
+/// cancelled and supervised like any other future.
+pub async fn on_store_threads<T>(start: impl Future<Output = T>) -> T {
+    let (threads, mut start) = (store_threads(), pin!(start));
+    poll_fn(|context| {
+        let _entered = threads.enter();
+        start.as_mut().poll(context)
+    })
+    .await
+}
+
+fn store_threads() -> Handle {
+    let mut runtime = STORE_RUNTIME.lock();
+    if runtime.is_none() {
+        let built = runtime_builder().thread_name("store-runtime").build();
+        *runtime = built
+            .inspect_err(|error| tracing::error!(%error, "the store must share its threads"))
+            .ok();
+    }
+    runtime.as_ref().map_or_else(Handle::current, |runtime| runtime.handle().clone())
 }
