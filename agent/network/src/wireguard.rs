@@ -101,13 +101,14 @@ pub(crate) async fn set(
     let path = key_file(names);
     let private = std::fs::read_to_string(&path).map_err(Error::file(&path))?;
     let dump = output("wg", &["show", &name, "dump"]).await?;
-    let mut changes = known.changes(&dump, peers, clock::now());
     let own: Vec<&str> = dump.lines().next().unwrap_or_default().split('\t').collect();
     if !matches!(own[..], [key, _, port, ..] if key == private.trim() && port.parse() == Ok(PORT)) {
-        let (path, port) = (path.display().to_string(), PORT.to_string());
-        changes.splice(..0, ["private-key".to_owned(), path, "listen-port".to_owned(), port]);
+        // Ubuntu's AppArmor profile lets `wg` open no file outside /etc/wireguard.
+        let mut wg = command("wg");
+        wg.args(["set", &name, "private-key", "/dev/stdin", "listen-port", &PORT.to_string()]);
+        feed(wg, "wg set", &private).await?;
     }
-    apply(&name, changes).await
+    apply(&name, known.changes(&dump, peers, clock::now())).await
 }
 
 async fn apply(name: &str, changes: Vec<String>) -> Result<(), Error> {

@@ -16,6 +16,17 @@ from harness.pod_network import start_pair
 MARKER = "text-that-must-stay-inside"
 KEY = "kijabi.io/wireguard-key"
 ALL_PROTOCOLS = socket.htons(3)
+# Imitates Ubuntu's AppArmor profile, under which `wg` cannot open a key in the data directory.
+CONFINED_WG = """
+mkdir -p "$root/bin"
+cat >"$root/bin/wg" <<SCRIPT
+#!/bin/sh
+case "\\$*" in *$KIJABI_LAB_DATA*) echo 'fopen: Permission denied' >&2; exit 1 ;; esac
+exec $(command -v wg) "\\$@"
+SCRIPT
+chmod +x "$root/bin/wg"
+export PATH=$root/bin:$PATH
+"""
 
 
 class Capture(threading.Thread):
@@ -86,7 +97,7 @@ def check_encryption(api):
 @serial
 @pytest.mark.timeout(900)
 def test_no_pod_traffic_is_in_clear_text():
-    with own_lab("--", "--pod-network-backend=wireguard") as api:
+    with own_lab("--", "--pod-network-backend=wireguard", system=CONFINED_WG) as api:
         check_encryption(api)
 
 
