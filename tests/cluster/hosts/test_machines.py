@@ -64,13 +64,13 @@ def test_the_stub_of_systemd_resolved():
         for machine, address, answer in [(MASTER, "127.0.0.53", "192.0.2.1"), ("lan", ROUTER, "192.0.2.2")]:
             options = [f"--listen-address={address}", f"--address=/corp.example/{answer}"]
             servers.spawn(*lab.enter(machine), "dnsmasq", "-dRhz", "--conf-file=/dev/null", *options)
-        for name, spec, answer in [
-            ("cluster", {}, "192.0.2.1"),
-            ("default", {"dnsPolicy": "Default"}, "192.0.2.2"),
-            ("host", {"hostNetwork": True}, "192.0.2.2"),
-        ]:
+        for name, spec in {
+            "cluster": {},
+            "default": {"dnsPolicy": "Default"},
+            "host": {"hostNetwork": True},
+        }.items():
             api.start(pod(name, **spec))
-            eventually(lambda: answer in api.exec(name, "nslookup -type=a www.corp.example."))
+            eventually(lambda: "192.0.2.2" in api.exec(name, "nslookup -type=a www.corp.example."))
 
 
 def runtime_path(version):

@@ -139,7 +139,7 @@ impl Sockets {
         })
     }
 
-    /// Names the file with the upstream servers, if it is not `/etc/resolv.conf`.
+    /// Names the file with the upstream servers, instead of [`resolv_conf_for_pods`].
     #[must_use]
     pub fn forwarding_by(self, resolv_conf: Option<std::path::PathBuf>) -> Self {
         Self { resolv_conf, ..self }

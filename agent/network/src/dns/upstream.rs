@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,7 +60,8 @@ pub(super) struct Upstream {
     pub(super) started: Instant,
     /// The cluster DNS address. Forwarding to it would loop.
     pub(super) own: IpAddr,
-    resolv_conf: PathBuf,
+    /// The administrator's choice instead of [`resolv_conf_for_pods`].
+    resolv_conf: Option<PathBuf>,
 }
 
 // === impl Upstream ===
@@ -75,7 +76,7 @@ impl Upstream {
             health: Arc::default(),
             started: clock::now(),
             own,
-            resolv_conf: resolv_conf.unwrap_or_else(|| "/etc/resolv.conf".into()),
+            resolv_conf,
         })
     }
 
@@ -213,21 +214,29 @@ impl Upstream {
         {
             return servers.clone();
         }
-        let text = std::fs::read_to_string(&self.resolv_conf).unwrap_or_default();
+        let text = self.resolv_conf.as_ref().map_or_else(resolv_conf_for_pods, read);
         let servers = servers_in(&text, self.own);
         *known = Some((now, servers.clone()));
         servers
     }
 }
 
-/// The node's resolv.conf as pods inherit it. They cannot reach systemd-resolved's stub on the node's
-/// loopback, so they get the servers behind it, as kubeadm arranges.
+/// The node's resolv.conf, for pods and the cluster DNS. As in k3s and kubeadm, the servers behind
+/// systemd-resolved's stub take its place: pods cannot reach it, and it gives answers that are meant
+/// for the host, such as those of `/etc/hosts`.
 pub fn resolv_conf_for_pods() -> String {
-    let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-    if servers_in(&text, [0; 4].into()).iter().all(|server| server.ip().is_loopback()) {
-        return std::fs::read_to_string("/run/systemd/resolve/resolv.conf").unwrap_or(text);
-    }
-    text
+    without_stub(read("/etc/resolv.conf"), read("/run/systemd/resolve/resolv.conf"))
+}
+
+fn without_stub(of_host: String, of_resolved: String) -> String {
+    let servers = |text: &str| servers_in(text, [0; 4].into());
+    let own = servers(&of_host);
+    let is_local = own.is_empty() || own.iter().any(|server| server.ip().is_loopback());
+    if is_local && !servers(&of_resolved).is_empty() { of_resolved } else { of_host }
+}
+
+fn read(file: impl AsRef<Path>) -> String {
+    String::from_utf8_lossy(&std::fs::read(file).unwrap_or_default()).into_owned()
 }
 
 /// The servers of a resolv.conf, without ourselves.
@@ -299,5 +308,21 @@ mod tests {
         let servers: Vec<String> =
             servers_in(text, [10, 96, 0, 10].into()).iter().map(ToString::to_string).collect();
         assert_eq!(servers, ["192.0.2.53:53", "[::1]:53"]);
+    }
+
+    #[test]
+    fn a_local_resolver_is_used_only_if_systemd_resolved_names_no_server() {
+        let (stub, behind) = ("nameserver 127.0.0.53", "nameserver 192.0.2.1");
+        for (of_host, of_resolved, expected) in [
+            (stub, behind, behind),
+            ("nameserver 127.0.0.53\nnameserver 192.0.2.2", behind, behind),
+            ("nameserver ::1", behind, behind),
+            ("", behind, behind),
+            ("nameserver 192.0.2.2", behind, "nameserver 192.0.2.2"),
+            (stub, "# No DNS servers known.\nsearch .", stub),
+            ("nameserver 127.0.0.1", "", "nameserver 127.0.0.1"),
+        ] {
+            assert_eq!(without_stub(of_host.into(), of_resolved.into()), expected, "{of_host}");
+        }
     }
 }
