@@ -4,6 +4,8 @@
 //! `None` means that an object does not exist, which an optional reference tolerates. An error
 //! means that its state is unknown, and must never be treated as absence.
 
+mod status_queue;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -24,7 +26,9 @@ use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions
 use kube::core::{Request, Resource as _};
 use kube::runtime::watcher;
 use serde_json::Value;
-use tokio::sync::Semaphore;
+
+use self::status_queue::StatusQueue;
+pub use self::status_queue::StatusTurn;
 
 /// Pod status writes in flight for one node, and for all simulated nodes of a process. With one for
 /// each pod, a slow API server would get ever more of them, until all timed out.
@@ -128,6 +132,11 @@ pub trait ObjectSource: Send + Sync + 'static {
         account: &str,
         request: &TokenRequest,
     ) -> Result<TokenRequestStatus, ApiError>;
+    /// Waits until a pod of this namespace may write its status. Build the patch afterwards, and keep
+    /// the turn until it is answered. A source without a limit grants it at once.
+    async fn status_turn(&self, _ns: &str, _is_retry: bool) -> StatusTurn {
+        StatusTurn::default()
+    }
     /// Changes a pod's status (strategic merge patch); returns its new resourceVersion.
     async fn patch_pod_status(
         &self,
@@ -148,7 +157,7 @@ pub trait ObjectSource: Send + Sync + 'static {
 pub struct Kube {
     client: kube::Client,
     services: Arc<Cache<Service>>,
-    status_writes: Arc<Semaphore>,
+    status_writes: Arc<StatusQueue>,
 }
 
 impl Kube {
@@ -163,8 +172,9 @@ impl Kube {
         client: kube::Client,
         services: Arc<Cache<Service>>,
     ) -> Self {
-        let status_writes = Semaphore::new((nodes * STATUS_WRITES_MAX.0).min(STATUS_WRITES_MAX.1));
-        Self { client, services, status_writes: Arc::new(status_writes) }
+        let status_writes =
+            StatusQueue::new((nodes * STATUS_WRITES_MAX.0).min(STATUS_WRITES_MAX.1));
+        Self { client, services, status_writes }
     }
 }
 
@@ -276,6 +286,10 @@ impl ObjectSource for Kube {
         answer.status.ok_or_else(|| ApiError::Other("the token request has no status".to_owned()))
     }
 
+    async fn status_turn(&self, ns: &str, is_retry: bool) -> StatusTurn {
+        self.status_writes.turn(ns, is_retry).await
+    }
+
     async fn patch_pod_status(
         &self,
         ns: &str,
@@ -285,7 +299,6 @@ impl ObjectSource for Kube {
         let request = Request::new(Pod::url_path(&(), Some(ns)))
             .patch_subresource("status", name, &PatchParams::default(), &Patch::Strategic(patch))
             .map_err(kube::Error::BuildRequest)?;
-        let _turn = self.status_writes.acquire().await;
         let written = self.client.request_text(request).await?;
         let metadata = kijabi_client::json::metadata::<WrittenMetadata>(&written);
         Ok(metadata.map_err(kube::Error::SerdeError)?.resource_version)
@@ -346,7 +359,10 @@ mod tests {
                 }
             });
             let api = Kube::for_nodes(nodes, kube::Client::new(server, ""), Cache::new(&[]));
-            let writes = (0..500).map(|_| api.patch_pod_status("a", "b", Value::Null));
+            let writes = (0..500).map(|_| async {
+                let _turn = api.status_turn("a", false).await;
+                api.patch_pod_status("a", "b", Value::Null).await
+            });
             let writes = futures::future::join_all(writes);
             let _ = tokio::time::timeout(Duration::from_secs(15), writes).await;
             assert_eq!(received.load(Ordering::Relaxed), 2 * at_once);

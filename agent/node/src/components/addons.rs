@@ -121,6 +121,7 @@ async fn sync(
     }
     drop_former_addresses(&mut status, &json!(pod.status));
     let patch = json!({"metadata": metadata, "status": status});
+    let _turn = node.source.status_turn(NAMESPACE, false).await;
     node.source.patch_pod_status(NAMESPACE, &name, patch).await.map(drop)
 }
 

@@ -30,9 +30,14 @@ pub(super) async fn reject(shared: &Shared, pod: &Pod, reason: &'static str, mes
     let key = Key::of(pod);
     let patch = serde_json::json!({"metadata": {"uid": pod.metadata.uid}, "status": status});
     let mut retries = Backoff { min: Duration::from_millis(200), max: REJECT_RETRY_MAX }.retries();
-    while let Err(ApiError::Other(error) | ApiError::Conflict(error)) =
-        shared.source.patch_pod_status(&key.namespace, &key.name, patch.clone()).await
-    {
+    let mut is_retry = false;
+    loop {
+        let turn = shared.source.status_turn(&key.namespace, is_retry).await;
+        let written =
+            shared.source.patch_pod_status(&key.namespace, &key.name, patch.clone()).await;
+        drop(turn);
+        let Err(ApiError::Other(error) | ApiError::Conflict(error)) = written else { return };
+        is_retry = true;
         tracing::warn!(error, pod = %key, "cannot report a rejected pod yet");
         tokio::time::sleep(retries.failed()).await;
     }

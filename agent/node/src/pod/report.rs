@@ -42,7 +42,7 @@ pub(super) struct Reporter {
 
 impl Reporter {
     pub(super) fn new(shared: Arc<Shared>, uid: String, updates: watch::Receiver<Update>) -> Self {
-        let (messages, writer) = (BTreeMap::new(), StatusWriter::default());
+        let (messages, writer) = (BTreeMap::new(), StatusWriter::new(updates.clone()));
         Self { shared, uid, updates, messages, first_seen: clock::now(), latest: None, writer }
     }
 

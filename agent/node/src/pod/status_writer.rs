@@ -1,4 +1,5 @@
-//! The status manager of one pod: writes patches one at a time, in order.
+//! The status manager of one pod: writes patches one at a time, in order. A patch is built when the
+//! pod's turn comes, so a status that was replaced during the wait is never sent.
 //!
 //! As with the kubelet's `needsReconcile`, a status is written again if the API's copy differs,
 //! because it was edited or the store was restored.
@@ -13,9 +14,12 @@ use kijabi_client::pods::{has_ended, is_terminal};
 use kijabi_common::backoff::Backoff;
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::update::Update;
 use crate::api::{ApiError, ObjectSource};
 use crate::pod_manager::reported::{
     RESIZE_IN_PROGRESS, RESIZE_PENDING, Reported, is_own_condition,
@@ -26,11 +30,18 @@ const WATCH_LAG_MAX: Duration = Duration::from_secs(30);
 /// Wait after a write that failed.
 const RETRY: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(8) };
 
-/// A patch in flight; it yields the new resourceVersion.
-type Request = AbortOnDropHandle<Result<String, ApiError>>;
+/// A write that waits for its turn or for its response.
+struct Request {
+    /// What it will send. Replacing this has no effect once the turn has come.
+    status: Arc<Mutex<Arc<PodStatus>>>,
+    task: AbortOnDropHandle<Result<Option<Written>, ApiError>>,
+}
 
-#[derive(Default)]
+/// A status that the API took, and the new resourceVersion.
+type Written = (Arc<PodStatus>, String);
+
 pub(super) struct StatusWriter {
+    updates: watch::Receiver<Update>,
     /// The status to be written next.
     queued: Option<Arc<PodStatus>>,
     /// The last status that the API took.
@@ -39,16 +50,33 @@ pub(super) struct StatusWriter {
     version: Option<(u64, Instant)>,
     /// The resourceVersion of the pod at the last call.
     watched: Option<u64>,
-    in_flight: Option<(Arc<PodStatus>, Request)>,
+    request: Option<Request>,
+    /// Whether the last write failed.
+    is_retry: bool,
 }
 
 impl StatusWriter {
+    pub(super) fn new(updates: watch::Receiver<Update>) -> Self {
+        Self {
+            updates,
+            queued: None,
+            written: None,
+            version: None,
+            watched: None,
+            request: None,
+            is_retry: false,
+        }
+    }
+
     pub(super) fn written(&self) -> Option<&PodStatus> {
         self.written.as_deref()
     }
 
     /// As in the kubelet's status manager, this replaces a status that has not had its turn.
     pub(super) fn queue(&mut self, status: Arc<PodStatus>) {
+        if let Some(request) = &self.request {
+            *request.status.lock() = status.clone();
+        }
         self.queued = Some(status);
     }
 
@@ -58,8 +86,7 @@ impl StatusWriter {
 
     /// Flushes until that succeeds. It never resolves: it runs beside whatever the worker waits for.
     pub(super) async fn run(&mut self, source: &Arc<dyn ObjectSource>, pod: &Pod) -> Infallible {
-        // Somebody else has ended the pod.
-        self.queued.take_if(|it| has_ended(pod) && !is_terminal(it.phase.as_deref()));
+        self.queued.take_if(|it| would_revive(pod, it));
         let mut retries = RETRY.retries();
         while !self.flush(source, pod).await {
             tokio::time::sleep(retries.failed()).await;
@@ -95,7 +122,7 @@ impl StatusWriter {
         if self.written() == Some(&status) && !is_overwritten {
             return true;
         }
-        self.begin(source, pod, status);
+        self.begin(source.clone(), Key::of(pod), status);
         self.finish(pod).await
     }
 
@@ -111,26 +138,39 @@ impl StatusWriter {
         })
     }
 
-    fn begin(&mut self, source: &Arc<dyn ObjectSource>, pod: &Pod, status: Arc<PodStatus>) {
-        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        let patch = patch(uid, pod, self.written(), &status);
-        let (source, Key { namespace, name }) = (source.clone(), Key::of(pod));
-        let request = async move { source.patch_pod_status(&namespace, &name, patch).await };
-        self.in_flight = Some((status, Request::new(tasks::spawn("pod-status", request))));
+    /// The wait is in a task, so that the pod keeps its place and uses its turn whatever the worker
+    /// is doing.
+    fn begin(&mut self, source: Arc<dyn ObjectSource>, key: Key, status: Arc<PodStatus>) {
+        let (status, is_retry) = (Arc::new(Mutex::new(status)), self.is_retry);
+        let (latest, updates, written) =
+            (status.clone(), self.updates.clone(), self.written.clone());
+        let task = tasks::spawn("pod-status", async move {
+            let _turn = source.status_turn(&key.namespace, is_retry).await;
+            let pod = updates.borrow().pod.clone();
+            let status = latest.lock().clone();
+            if would_revive(&pod, &status) {
+                return Ok(None);
+            }
+            let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+            let patch = patch(uid, &pod, written.as_deref(), &status);
+            let version = source.patch_pod_status(&key.namespace, &key.name, patch).await;
+            version.map(|version| Some((status, version)))
+        });
+        self.request = Some(Request { status, task: AbortOnDropHandle::new(task) });
     }
 
-    /// Waits for the request in flight, if there is one.
+    /// Waits for the request, if there is one.
     async fn finish(&mut self, pod: &Pod) -> bool {
-        let Some((_, request)) = &mut self.in_flight else { return true };
-        let outcome = request.await.unwrap_or_else(|error| Err(ApiError::Other(error.to_string())));
-        let status = self.in_flight.take().map(|(status, _)| status);
+        let Some(Request { task, .. }) = &mut self.request else { return true };
+        let outcome = task.await.unwrap_or_else(|error| Err(ApiError::Other(error.to_string())));
+        (self.request, self.is_retry) = (None, matches!(outcome, Err(ApiError::Other(_))));
         match outcome {
-            Ok(version) => {
-                self.written = status;
+            Ok(Some((status, version))) => {
+                self.written = Some(status);
                 self.version = version.parse().ok().map(|version| (version, clock::now()));
             }
-            // Deleted or recreated, which the watch will report.
-            Err(ApiError::NotFound(_) | ApiError::Conflict(_)) => {}
+            // Ended, deleted or recreated, which the watch will report.
+            Ok(None) | Err(ApiError::NotFound(_) | ApiError::Conflict(_)) => {}
             Err(ApiError::Other(error)) => {
                 tracing::warn!(pod = %Key::of(pod), %error, "cannot update the pod status");
                 return false;
@@ -138,6 +178,11 @@ impl StatusWriter {
         }
         true
     }
+}
+
+/// Whether somebody else has ended the pod, and this status would undo that.
+fn would_revive(pod: &Pod, status: &PodStatus) -> bool {
+    has_ended(pod) && !is_terminal(status.phase.as_deref())
 }
 
 fn version(pod: &Pod) -> Option<u64> {

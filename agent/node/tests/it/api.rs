@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
-use kijabi_agent::api::{ApiError, ObjectChanges, ObjectSource, PodChange};
+use kijabi_agent::api::{ApiError, ObjectChanges, ObjectSource, PodChange, StatusTurn};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::{broadcast, watch};
@@ -30,6 +30,8 @@ pub(crate) struct FakeApi {
     /// Signals a changed ConfigMap.
     map_changes: watch::Sender<()>,
     itself: std::sync::Weak<Self>,
+    /// The namespace of each turn, and whether it was a retry. They wait while a test holds the lock.
+    pub(crate) status_turns: tokio::sync::Mutex<Vec<(String, bool)>>,
     /// Counts status patches; they wait while a test holds the lock.
     pub(crate) status_patches: tokio::sync::Mutex<usize>,
     /// How many of the next status patches fail.
@@ -43,6 +45,7 @@ impl FakeApi {
             changes: broadcast::channel(1_024).0,
             map_changes: watch::Sender::default(),
             itself: itself.clone(),
+            status_turns: tokio::sync::Mutex::default(),
             status_patches: tokio::sync::Mutex::default(),
             failing_patches: Mutex::default(),
         })
@@ -202,6 +205,11 @@ impl ObjectSource for FakeApi {
             "expirationTimestamp": "2100-01-01T00:00:00Z",
         }))
         .unwrap())
+    }
+
+    async fn status_turn(&self, ns: &str, is_retry: bool) -> StatusTurn {
+        self.status_turns.lock().await.push((ns.to_owned(), is_retry));
+        StatusTurn::default()
     }
 
     async fn patch_pod_status(

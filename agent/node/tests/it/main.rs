@@ -146,6 +146,27 @@ async fn a_slow_api_does_not_delay_the_start_and_gets_no_outdated_status() {
     running.await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_waits_for_its_turn_sends_only_its_latest_status() {
+    let (api, shutdown) = (FakeApi::new(), Shutdown::new());
+    let running = node(&api, 110, &shutdown);
+    let backlog = api.status_turns.lock().await;
+    let uid = api.create(pod(1));
+    // The paused clock advances only once every task is idle.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    drop(backlog);
+    eventually("it is ready", || async { is_ready(&api.pod(&uid).unwrap()) }).await;
+    assert_eq!(*api.status_patches.lock().await, 1);
+
+    *api.failing_patches.lock() = 1;
+    let uid = api.create(pod(2));
+    eventually("the next is ready", || async { is_ready(&api.pod(&uid).unwrap()) }).await;
+    let turns = [false, false, true].map(|is_retry| ("default".to_owned(), is_retry));
+    assert_eq!(api.status_turns.lock().await[..3], turns);
+    shutdown.trigger();
+    running.await.unwrap();
+}
+
 #[tokio::test]
 async fn a_rejection_is_sent_until_the_api_takes_it() {
     let (api, shutdown) = (FakeApi::new(), Shutdown::new());
