@@ -135,7 +135,9 @@ def test_a_stalled_containerd_fails_no_probe(node, solo):
     alive = {"exec": {"command": ["true"]}, "periodSeconds": 1, "timeoutSeconds": 10, "failureThreshold": 1}
     solo.start(pod("p", container(livenessProbe=alive)))
     with frozen(node.agent / "containerd/pid"):
-        assert "errored" in wait_event(solo, "p", "Unhealthy")["message"]
+        # As with the kubelet, the runtime has two minutes to answer.
+        [event] = eventually(lambda: solo.events.list(fieldSelector="reason=Unhealthy"), timeout=240, pause=1)
+        assert "errored" in event["message"]
     solo.start(pod("other"))
     assert "Killing" not in [it["reason"] for it in solo.events.list()]
 

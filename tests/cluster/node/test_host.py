@@ -30,7 +30,7 @@ def outcome(api, manifest):
 
 @conformance("should have monotonically increasing restart count")
 def test_restart_count_only_grows(node, solo):
-    probe = {"httpGet": {"port": 80, "path": "/healthz"}, "initialDelaySeconds": 1, "failureThreshold": 1}
+    probe = {"httpGet": {"port": 80, "path": "/healthz"}, "periodSeconds": 1, "failureThreshold": 1}
     watch, counts = solo.pods.watch(), [0]
     solo.pods.create(pod("p", container("trap 'exit 0' TERM; httpd -f & wait", livenessProbe=probe)))
     while counts[-1] < 5:

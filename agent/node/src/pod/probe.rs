@@ -3,6 +3,7 @@
 //!
 //! Readiness and liveness probes wait for the startup probe, and a container is unready until its
 //! readiness probe succeeds.
+// Differs from Kubernetes: a startup probe is tried at once, and an unresponsive runtime fails no probe.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -210,12 +211,19 @@ impl Prober {
             value.filter(|it| *it > 0).unwrap_or(default)
         };
         tokio::time::sleep(delay.saturating_sub(age)).await;
+        // The kubelet's first attempt comes up to a period later. Ours lets a quick container start
+        // sooner, but its failure must not bring a slow one closer to being killed.
+        let mut is_early = self.kind != ProbeKind::Readiness;
         let mut verdict: Option<bool> = None;
         let mut run: (bool, i32) = (true, 0);
         loop {
             let begun = kijabi_common::clock::now();
             let result = self.probe_once(timeout).await;
             let good = result.is_ok();
+            if std::mem::take(&mut is_early) && !good {
+                tokio::time::sleep(period.saturating_sub(begun.elapsed())).await;
+                continue;
+            }
             let counts = !matches!(result, Err(ProbeError::Errored(_)));
             if counts {
                 let uid = self.pod.metadata.uid.as_deref().unwrap_or_default();
@@ -265,35 +273,24 @@ impl Prober {
             .map(|it| (it.name.as_str(), it.value.as_deref().unwrap_or_default()))
             .collect();
         let command = env::expand_words(command, &literal).map_err(ProbeError::Errored)?;
-        let exec = self.shared.runtime.exec(&self.container, &command, timeout);
-        // A timeout counts against the container only if the runtime answers other calls meanwhile.
-        let mut is_answering = false;
-        let check = async {
-            tokio::time::sleep(timeout / 2).await;
-            is_answering = self.shared.runtime.version().await.is_ok();
-            std::future::pending().await
-        };
-        let answer = tokio::select! {
-            answer = tokio::time::timeout(timeout, exec) => answer,
-            never = check => never,
-        };
-        let output = match answer {
-            Ok(Ok(output)) => output,
-            Err(_) if !is_answering => {
+        // The runtime enforces the timeout. It counts from the command's start, which can take
+        // seconds in a container that has used up its CPU limit.
+        let runtime = &self.shared.runtime;
+        let output = match runtime.exec(&self.container, &command, timeout).await {
+            Ok(output) => output,
+            // containerd also stays silent while a child of the killed command holds its output.
+            Err(RuntimeError::Timeout) if runtime.version().await.is_err() => {
                 return Err(ProbeError::Errored(
                     "the container runtime does not respond".to_owned(),
                 ));
             }
-            Err(_)
-            | Ok(Err(
-                RuntimeError::Timeout | RuntimeError::Refused { code: "DeadlineExceeded", .. },
-            )) => {
+            Err(RuntimeError::Timeout | RuntimeError::Refused { code: "DeadlineExceeded", .. }) => {
                 let (command, timeout) = (command.join(" "), super::backoff::go_duration(timeout));
                 return Err(
                     format!("command timed out: {command:?} timed out after {timeout}").into()
                 );
             }
-            Ok(Err(error)) => return Err(ProbeError::Errored(error.to_string())),
+            Err(error) => return Err(ProbeError::Errored(error.to_string())),
         };
         let mut text = [output.stdout, output.stderr].concat();
         text.truncate(crate::limits::PROBE_BODY_BYTES);
