@@ -25,9 +25,10 @@ use crate::node::disks::Disks;
 use crate::node::host::Host;
 use crate::node::machine::{self, Machine};
 use crate::node::settings::Settings;
-use crate::node::status::Facts;
+use crate::node::status::{self, Facts};
 use crate::pod::{Known, NodeContext, Shared};
 use crate::runtime::cri::{Cri, socket_path};
+use crate::runtime::sandbox_health::SandboxHealth;
 use crate::runtime::{Runtime, Version};
 use crate::server::{AdminHandler, Bound, rotate_logs};
 use crate::static_pods::{Mirrored, publish};
@@ -37,12 +38,8 @@ use crate::volume::image::Mounter;
 use crate::volume::local_path::LocalPath;
 use crate::{AddOns, Config, Error};
 
-/// How often the managed containerd is checked.
-const RUNTIME_CHECK_PERIOD: Duration = Duration::from_secs(2);
 /// How long pods wait for the proxy's first sync.
 const SERVICES_WAIT_MAX: Duration = Duration::from_secs(5);
-/// How long a stopping agent waits for containers that are being started.
-const STARTS_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Runs the agent of one node until `shutdown`. Containers keep running afterwards.
 pub async fn run_with_add_ons(
@@ -53,11 +50,12 @@ pub async fn run_with_add_ons(
 ) -> Result<(), Error> {
     let paths = prepare_directories(&config)?;
     let server = bind_server(&config, &add_ons).await?;
+    let sandboxes = SandboxHealth::default();
     let cri = tokio::select! {
         () = shutdown.wait() => return Ok(()),
-        cri = Box::pin(runtime(&config, &paths, &shutdown)) => cri?,
+        cri = Box::pin(runtime(&config, &paths, &sandboxes, &shutdown)) => cri?,
     };
-    let host = Arc::new(host(&config, add_ons, &paths, &cri).await?);
+    let host = Arc::new(Host { sandboxes, ..host(&config, add_ons, &paths, &cri).await? });
     if host.has_slices {
         crate::systemd::set_sysctls();
     }
@@ -94,6 +92,12 @@ pub async fn run_with_add_ons(
     start_eviction_and_rotation(&shared, &paths, &shutdown);
     manage_host(&config, &shared, &shutdown);
     start_volume_managers(&config, &shared, &paths, &shutdown);
+    let canary = crate::pod::canary::run(shared.clone(), config.owns_network());
+    tasks::spawn_until("sandbox-canary", shutdown.clone(), canary);
+    // A restart of the agent is no evidence that pods start again.
+    if let Some(why) = status::sandbox_failure(&node) {
+        shared.host.sandboxes.restore(why);
+    }
     // The heartbeat does not wait for the network, so that it can report what is missing.
     let (heart, beating) = (heartbeat, shutdown.clone());
     let heart = tasks::spawn("heartbeat", async move { heart.run(beating).await });
@@ -109,7 +113,7 @@ pub async fn run_with_add_ons(
     let _ = node_ready.send(());
     // A node whose pod dispatcher has failed must not go on reporting itself as ready.
     pods.await.map_err(|error| Error::config(format!("the pod dispatcher failed: {error}")))?;
-    let _ = tokio::join!(heart, proxy, tokio::time::timeout(STARTS_WAIT_MAX, cri.finish_starts()));
+    let _ = tokio::join!(heart, proxy, cri.pause_starts());
     Ok(())
 }
 
@@ -161,7 +165,7 @@ async fn host(
         )?,
         add_ons,
         machine: Machine::read(&paths.data),
-        features: runtime.features().await?,
+        features: runtime.features().await?.into(),
         has_apparmor: apparmor.is_ok_and(|enabled| enabled.starts_with('Y')),
         has_selinux: config.runtime_endpoint.is_some()
             && std::path::Path::new("/sys/fs/selinux/enforce").exists(),
@@ -315,33 +319,29 @@ fn shared(
     })
 }
 
-/// Restarts the managed containerd if it exits. Containers survive that, thanks to their shims.
-async fn watch_runtime(paths: Paths) {
-    loop {
-        tokio::time::sleep(RUNTIME_CHECK_PERIOD).await;
-        if let Err(error) = containerd::log::rotate(&paths.log_file()) {
-            tracing::warn!(%error, "cannot rotate containerd's log");
-        }
-        if containerd::running(&paths).is_none() {
-            match containerd::ensure(&paths).await {
-                Ok(_) => tracing::warn!("containerd exited and was restarted"),
-                Err(error) => tracing::error!(%error, "cannot restart containerd"),
-            }
-        }
-    }
-}
-
-async fn runtime(config: &Config, paths: &Paths, shutdown: &Shutdown) -> Result<Cri, Error> {
+async fn runtime(
+    config: &Config,
+    paths: &Paths,
+    sandboxes: &SandboxHealth,
+    shutdown: &Shutdown,
+) -> Result<Cri, Error> {
     let socket = socket_path(config.runtime_endpoint.as_ref().unwrap_or(&paths.socket));
     let runtime = Cri::connect(&socket);
     if config.runtime_endpoint.is_some() {
         runtime.version().await?;
     } else {
         containerd::external_cni::select(paths, config.cni.as_ref())?;
+        let installed = containerd::installed::Installed::read();
         let start = containerd::ensure(paths).await?;
         tracing::info!(?start, socket = %socket.display(), "containerd runs");
         pause::ensure(&runtime, &socket).await?;
-        tasks::spawn_until("containerd-watch", shutdown.clone(), watch_runtime(paths.clone()));
+        let watch = containerd::supervise::run(
+            paths.clone(),
+            installed,
+            runtime.clone(),
+            sandboxes.clone(),
+        );
+        tasks::spawn_until("containerd-watch", shutdown.clone(), watch);
     }
     for controller in crate::missing_controllers("/sys/fs/cgroup".as_ref()) {
         tracing::warn!(controller, "a cgroup controller is missing, and its limits do not work");

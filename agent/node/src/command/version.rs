@@ -9,6 +9,13 @@ impl Version {
     pub(crate) async fn of(program: &str) -> Result<Self, Error> {
         let output = crate::command::command(program).arg("--version").output().await;
         let output = output.map_err(Error::file(program))?;
+        if !output.status.success() {
+            let errors = String::from_utf8_lossy(&output.stderr);
+            let (status, errors) = (output.status, errors.trim());
+            return Err(Error::config(format!(
+                "`{program} --version` ended with {status}: {errors}"
+            )));
+        }
         let text = String::from_utf8_lossy(&output.stdout);
         Ok(Self(text.lines().next().unwrap_or_default().to_owned()))
     }

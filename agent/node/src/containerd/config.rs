@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
 use super::extra::{CRI, merge, nested};
-use super::{Paths, handlers};
+use super::{Paths, handlers, installed};
 use crate::Error;
 use crate::capabilities::has_sys_resource;
 use crate::command::version::Version;
@@ -33,7 +33,7 @@ const VARIABLES: [&str; 8] = [
 ];
 
 /// The configuration, version 2, which containerd 1.6, 1.7 and 2 read. Its head names containerd's
-/// version and environment, so that a change of either counts as a change of the configuration.
+/// version, file and environment, so that a change of these counts as a change of the configuration.
 pub(super) fn containerd_toml(
     paths: &Paths,
     version: &Version,
@@ -69,8 +69,9 @@ pub(super) fn containerd_toml(
     let environment = hex_sha256(format!("{:?}", VARIABLES.map(std::env::var_os)).as_bytes());
     Ok(format!(
         "# Kijabi keeps what is added here. To change its settings, use /etc/kijabi/containerd.toml.\n\
-         # {}\n# environment {environment}\n{}",
+         # {}\n# program {}\n# environment {environment}\n{}",
         version.0,
+        installed::identity("containerd").unwrap_or_default(),
         toml::to_string(&all).map_err(|error| invalid(error.to_string()))?
     ))
 }

@@ -9,9 +9,11 @@ mod databases;
 pub mod external_cni;
 pub mod extra;
 mod handlers;
+pub(crate) mod installed;
 pub(crate) mod log;
 pub mod network;
 pub mod registries;
+pub(crate) mod supervise;
 pub mod teardown;
 
 use std::os::fd::OwnedFd;

@@ -21,6 +21,7 @@ use crate::cgroups::Cgroups;
 use crate::devices::Devices;
 use crate::quantity::binary;
 use crate::runtime::Features;
+use crate::runtime::sandbox_health::SandboxHealth;
 use crate::volume::image::Mounter;
 
 /// The machine under an agent. `Default` suits a simulated node: it has nothing to manage.
@@ -28,7 +29,9 @@ use crate::volume::image::Mounter;
 pub struct Host {
     pub(crate) settings: Settings,
     pub(crate) machine: Machine,
-    pub(crate) features: Features,
+    /// As the heartbeat last read them. An upgrade of the runtime changes them.
+    pub(crate) features: Mutex<Features>,
+    pub(crate) sandboxes: SandboxHealth,
     pub(crate) has_apparmor: bool,
     /// Whether the runtime may label containers. The agent's own containerd does not.
     pub(crate) has_selinux: bool,
@@ -144,7 +147,8 @@ impl Host {
             capacity.insert(name.clone(), Quantity(all.to_string()));
             allocatable.insert(name, Quantity(healthy.to_string()));
         }
-        let handlers = self.features.handlers.iter().map(|(name, it)| NodeRuntimeHandler {
+        let features = self.features.lock();
+        let handlers = features.handlers.iter().map(|(name, it)| NodeRuntimeHandler {
             name: Some(name.clone()),
             features: Some(NodeRuntimeHandlerFeatures {
                 recursive_read_only_mounts: Some(it.recursive_read_only),
@@ -153,7 +157,7 @@ impl Host {
         });
         status.runtime_handlers = Some(handlers.collect());
         status.features =
-            Some(NodeFeatures { supplemental_groups_policy: Some(self.features.strict_groups) });
+            Some(NodeFeatures { supplemental_groups_policy: Some(features.strict_groups) });
     }
 }
 

@@ -26,15 +26,15 @@ use self::host::Host;
 use self::status::Facts;
 use crate::api::ApiError;
 use crate::limits::{LEASE_SECONDS, NODE_REPORT_EVERY, NODE_STATUS_EVERY};
-use crate::runtime::{Health, Runtime};
+use crate::runtime::{Health, Runtime, Version};
 use crate::time;
 
 /// How long to wait after a failed call before the next try.
 const RETRY_EVERY: Duration = Duration::from_secs(1);
 /// How long the runtime may be down before the node is NotReady (the kubelet's).
 const RUNTIME_DOWN_MAX: Duration = Duration::from_secs(30);
-/// How long a status waits for the list of images.
-const IMAGES_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long a status waits for the runtime's images, version and features.
+const RUNTIME_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// One node's heartbeat.
 pub struct Heartbeat {
@@ -134,6 +134,17 @@ impl Heartbeat {
         Err("node is shutting down".to_owned())
     }
 
+    /// Reads the features and returns the version. A real runtime can be upgraded under the agent.
+    async fn follow_runtime(&self) -> Option<Version> {
+        self.data.as_ref()?;
+        let (version, features) =
+            tokio::join!(soon(self.runtime.version()), soon(self.runtime.features()));
+        if let Some(features) = features {
+            *self.host.features.lock() = features;
+        }
+        version
+    }
+
     /// Sends the status if it changed or is due, and returns what was sent.
     async fn report(
         &self,
@@ -142,8 +153,7 @@ impl Heartbeat {
         let health = self.runtime_health(last.is_none_or(|it| is_ready(&it.0))).await;
         let network = self.host.network.problem().borrow().clone();
         let health = health.map(|it| Health { network: network.or(it.network), ..it });
-        let images = tokio::time::timeout(IMAGES_WAIT_MAX, self.runtime.images()).await;
-        let images = images.ok().and_then(Result::ok);
+        let (images, version) = tokio::join!(soon(self.runtime.images()), self.follow_runtime());
         if let Some(data) = &self.data {
             self.host.pressure(data);
         }
@@ -173,6 +183,8 @@ impl Heartbeat {
         }
         if self.data.is_some() {
             self.host.describe(&mut status);
+            status::set_runtime_version(version.as_ref(), &current, &mut status);
+            status::add_sandbox_failure(self.host.sandboxes.failure(), &before, now, &mut status);
         } else {
             // No container of a hollow node ends, so every restart rule holds.
             let feature = kijabi_client::well_known::RESTARTS_ALL_CONTAINERS;
@@ -195,6 +207,7 @@ impl Heartbeat {
             patch["status"]["allocatable"][name] = serde_json::Value::Null;
         }
         addresses::fit_patch(&current, &status, &mut patch["status"]);
+        status::delete_sandbox_failure(&before, &status, &mut patch["status"]);
         let patch = Patch::Strategic(patch);
         nodes.patch_status(&self.facts.name, &PatchParams::default(), &patch).await?;
         for short_of in status::new_pressures(&before, &status) {
@@ -271,6 +284,10 @@ impl Heartbeat {
         };
         leases.create(&PostParams::default(), &lease).await.map(drop)
     }
+}
+
+async fn soon<T>(answer: impl Future<Output = crate::runtime::Result<T>>) -> Option<T> {
+    tokio::time::timeout(RUNTIME_WAIT_MAX, answer).await.ok()?.ok()
 }
 
 /// A little shorter or longer, so that many nodes started together do not stay in step.

@@ -1,5 +1,6 @@
 //! Builds the Node object and its status. The previous conditions are an input, because
 //! `lastTransitionTime` changes only with a condition's status.
+// Differs from Kubernetes: a node that cannot create sandboxes has the condition `SandboxFailure`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,6 +12,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
+use serde_json::{Value, json};
 
 use super::machine::{Machine, Pressure};
 use crate::runtime::{Health, Image, Version};
@@ -20,6 +22,10 @@ use crate::time::time;
 const IMAGES_MAX: usize = 50;
 /// Names an image is listed under at most (the kubelet's).
 const IMAGE_NAMES_MAX: usize = 5;
+
+/// A condition that exists only while it is true. `Ready` stays, because the node's running pods
+/// would otherwise leave their Services and be evicted.
+const SANDBOX_FAILURE: &str = "SandboxFailure";
 
 /// What a Node's fields are computed from.
 #[derive(Clone, Debug)]
@@ -136,6 +142,58 @@ pub fn adopt_extended_resources(current: &NodeStatus, status: &mut NodeStatus) -
     }
     let listed = current.allocatable.iter().flat_map(BTreeMap::keys);
     listed.filter(|name| !allocatable.contains_key(*name)).cloned().collect()
+}
+
+/// Why the node cannot start pods, if it says so.
+pub fn sandbox_failure(node: &Node) -> Option<&str> {
+    sandbox_condition(node.status.as_ref()?.conditions.as_deref()?)?.message.as_deref()
+}
+
+fn sandbox_condition(all: &[NodeCondition]) -> Option<&NodeCondition> {
+    all.iter().find(|it| it.type_ == SANDBOX_FAILURE)
+}
+
+pub(super) fn add_sandbox_failure(
+    why: Option<String>,
+    before: &[NodeCondition],
+    now: Timestamp,
+    status: &mut NodeStatus,
+) {
+    let since = sandbox_condition(before).and_then(|it| it.last_transition_time.clone());
+    status.conditions.get_or_insert_default().extend(why.map(|why| NodeCondition {
+        last_heartbeat_time: Some(time(now)),
+        last_transition_time: Some(since.unwrap_or_else(|| time(now))),
+        message: Some(why),
+        reason: Some("FailedCreatePodSandBox".to_owned()),
+        status: "True".to_owned(),
+        type_: SANDBOX_FAILURE.to_owned(),
+    }));
+}
+
+/// Conditions merge by their type, so a patch must name one that is gone.
+pub(super) fn delete_sandbox_failure(
+    before: &[NodeCondition],
+    status: &NodeStatus,
+    patch: &mut Value,
+) {
+    if sandbox_condition(before).is_some()
+        && status.conditions.as_deref().and_then(sandbox_condition).is_none()
+        && let Some(conditions) = patch["conditions"].as_array_mut()
+    {
+        conditions.push(json!({"$patch": "delete", "type": SANDBOX_FAILURE}));
+    }
+}
+
+/// Shows the runtime's present version, or the Node's `current` one while that is unknown.
+pub(super) fn set_runtime_version(
+    version: Option<&Version>,
+    current: &NodeStatus,
+    status: &mut NodeStatus,
+) {
+    let shown = current.node_info.as_ref().map(|it| it.container_runtime_version.clone());
+    if let Some(version) = version.map(runtime_version).or(shown.filter(|it| !it.is_empty())) {
+        status.node_info.get_or_insert_default().container_runtime_version = version;
+    }
 }
 
 /// `containerd://1.6.20`: what a distribution appends after `~` or `+` is not part of the version.

@@ -97,7 +97,7 @@ pub(super) fn unfit(pod: &Pod, host: &Host) -> Option<Rejection> {
         let message = format!("forbidden sysctl: {:?} not allowlisted", it.name);
         return Some(("SysctlForbidden", message));
     }
-    if !host.features.strict_groups
+    if !host.features.lock().strict_groups
         && security.and_then(|it| it.supplemental_groups_policy.as_deref()) == Some("Strict")
     {
         let message = "SupplementalGroupsPolicy=Strict is not supported in this node";

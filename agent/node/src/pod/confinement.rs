@@ -65,7 +65,7 @@ pub(super) fn mount_statuses(
 impl Launcher {
     pub(super) async fn handler_features(&self, pod: &Pod) -> Result<HandlerFeatures, String> {
         let handler = self.runtime_handler(pod).await?;
-        Ok(self.shared.host.features.handlers.get(&handler).copied().unwrap_or_default())
+        Ok(self.shared.host.features.lock().handlers.get(&handler).copied().unwrap_or_default())
     }
 
     /// The first host ID of the pod's user namespace, if it asks for one.

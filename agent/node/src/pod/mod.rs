@@ -6,6 +6,7 @@
 
 mod admit;
 pub mod backoff;
+pub(crate) mod canary;
 mod confinement;
 mod container;
 mod dispatch;

@@ -37,9 +37,17 @@ impl Launcher {
             spec.handler = self.runtime_handler(pod).await?;
             spec.sharing.user_namespace = self.user_namespace(pod).await?;
             if let Some(socket) = &host.own_containerd {
-                pause::ensure(runtime.as_ref(), socket).await.map_err(|it| it.to_string())?;
+                let imported = pause::ensure(runtime.as_ref(), socket).await;
+                imported.inspect_err(|_| host.sandboxes.suspect()).map_err(|it| it.to_string())?;
             }
-            runtime.run_sandbox(&spec).await.map_err(|it| it.to_string())
+            let made = runtime.run_sandbox(&spec).await;
+            match made {
+                // Such a pod needs less than others, or something else.
+                Ok(_) if spec.sharing.host_network || !spec.handler.is_empty() => {}
+                Ok(_) => host.sandboxes.succeeded(),
+                Err(_) => host.sandboxes.suspect(),
+            }
+            made.map_err(|it| it.to_string())
         };
         if let Err(error) = made.await {
             let text = format!("Failed to create pod sandbox: {error}");

@@ -390,7 +390,7 @@ impl Worker {
         }
         self.handler_lookup.take_if(|it| it.is_finished());
         if let Some(handler) = self.handler.get() {
-            let features = self.shared.host.features.handlers.get(handler);
+            let features = self.shared.host.features.lock().handlers.get(handler).copied();
             self.local.recursive_read_only =
                 Some(features.is_some_and(|it| it.recursive_read_only));
         } else if self.handler_lookup.is_none() && observed.sandboxes.iter().any(|it| it.ready) {

@@ -10,6 +10,7 @@ use hyper_util::rt::TokioIo;
 use k8s_cri::v1;
 use k8s_cri::v1::image_service_client::ImageServiceClient;
 use k8s_cri::v1::runtime_service_client::RuntimeServiceClient;
+use tokio::sync::{RwLock, RwLockWriteGuard};
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::DiskUse;
@@ -19,6 +20,9 @@ use super::{
 };
 use crate::limits::RUNTIME_CALL_MAX;
 
+/// How long [`Cri::pause_starts`] waits.
+const STARTS_WAIT_MAX: Duration = Duration::from_secs(5);
+
 /// A CRI runtime. Clones share the connection.
 #[derive(Clone)]
 pub struct Cri {
@@ -27,7 +31,7 @@ pub struct Cri {
     channel: Channel,
     socket: Arc<Path>,
     /// Read-locked by each start of a container.
-    starts: Arc<tokio::sync::RwLock<()>>,
+    starts: Arc<RwLock<()>>,
 }
 
 /// The path of an endpoint that may be written as the kubelet's: `unix:///run/crio/crio.sock`.
@@ -60,9 +64,10 @@ impl Cri {
         }
     }
 
-    /// Waits for the starts that are under way. containerd fails a container whose caller goes away.
-    pub(crate) async fn finish_starts(&self) {
-        drop(self.starts.write().await);
+    /// Waits a moment for the starts that are under way, and holds new ones back until the result is
+    /// dropped. A container fails if the agent or containerd goes away during its start.
+    pub(crate) async fn pause_starts(&self) -> Option<RwLockWriteGuard<'_, ()>> {
+        tokio::time::timeout(STARTS_WAIT_MAX, self.starts.write()).await.ok()
     }
 
     /// The snapshotter that holds the images, if the runtime is containerd.
@@ -354,7 +359,7 @@ impl Runtime for Cri {
         };
         let mut client = self.runtime.clone();
         let answer =
-            call("exec_sync", timeout + Duration::from_secs(10), client.exec_sync(request)).await?;
+            call("exec_sync", timeout + RUNTIME_CALL_MAX, client.exec_sync(request)).await?;
         Ok(ExecOutput { code: answer.exit_code, stdout: answer.stdout, stderr: answer.stderr })
     }
 

@@ -9,6 +9,7 @@ pub(crate) mod durable;
 mod masks;
 pub mod memory;
 mod progress;
+pub(crate) mod sandbox_health;
 mod spec;
 pub mod stream;
 

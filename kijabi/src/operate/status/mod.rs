@@ -127,6 +127,9 @@ struct NodeState {
     disk_pressure: bool,
     #[serde(skip)]
     is_master: bool,
+    /// Why it cannot start pods.
+    #[serde(skip)]
+    sandbox_failure: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -457,6 +460,7 @@ impl NodeState {
     fn of(node: &Node) -> Self {
         Self {
             is_master: reachability::is_master(node),
+            sandbox_failure: kijabi_agent::node::status::sandbox_failure(node).map(str::to_owned),
             name: node.name_any(),
             ready: api::ready(node).is_ok(),
             suspected: kijabi_controllers::suspects::is_suspected(node),

@@ -124,6 +124,12 @@ fn of_nodes(report: &Report, settings: Option<&Settings>) -> Vec<Problem> {
         |it| it.disk_pressure,
         "make room in the data directory there, then wait five minutes or restart kijabi",
     );
+    found.extend(nodes.iter().filter(|it| it.ready).filter_map(|node| {
+        let why = node.sandbox_failure.as_ref()?.replace(char::is_control, " ");
+        let message = format!("pods cannot start on {}: {why}", node.name);
+        let remedy = "check containerd, runc and the CNI plugins there, and see its log";
+        Some(Problem::new(Kind::Node, Severity::Error, message, remedy).on(&node.name))
+    }));
     if settings.is_some_and(|own| nodes.iter().all(|node| node.name != own.node_name)) {
         found.push(report.own(
             Kind::Node,
