@@ -37,6 +37,12 @@ fn warn(text: &str) {
     say(format_args!("\t[WARNING {CHECK}]: {text}"));
 }
 
+/// The address of the API server that answers `client`, which may go through a load balancer.
+pub(super) async fn own_address(client: &Client) -> Option<SocketAddr> {
+    let told = timeout(api::VERIFY_TIMEOUT, client.list_core_api_versions()).await.ok()?.ok()?;
+    told.server_address_by_client_cidrs.first()?.server_address.parse().ok()
+}
+
 impl Joining<'_> {
     fn refuse(&self, why: &str) -> anyhow::Result<()> {
         let is_ignored =
@@ -63,10 +69,11 @@ impl Joining<'_> {
         seen.filter(|it| address::is_gone(*it))
     }
 
-    /// For a control plane machine, before it becomes a member of the store.
-    pub(super) async fn check_master(&self) -> anyhow::Result<()> {
-        let found =
-            join_all(self.settings.api_servers.iter().map(|it| self.obstacle_to_store(*it))).await;
+    /// For a control plane machine, before it becomes a member of the store. Behind NAT, none of the
+    /// `listed` servers may answer, but the given one does.
+    pub(super) async fn check_master(&self, listed: &[SocketAddr]) -> anyhow::Result<()> {
+        let given = self.settings.api_servers.iter().filter(|it| !listed.contains(it));
+        let found = join_all(given.chain(listed).map(|it| self.obstacle_to_store(*it))).await;
         found.iter().flatten().try_for_each(|why| self.refuse(why))
     }
 
@@ -74,12 +81,7 @@ impl Joining<'_> {
         const DIRECT: &str =
             "control plane machines must reach each other at their own addresses, without NAT";
         let plane = self.settings.control_plane.as_ref()?;
-        let told = timeout(api::VERIFY_TIMEOUT, self.client(server)?.list_core_api_versions())
-            .await
-            .ok()?
-            .ok()?;
-        let server: SocketAddr =
-            told.server_address_by_client_cidrs.first()?.server_address.parse().ok()?;
+        let server = own_address(&self.client(server)?).await?;
         for (port, number) in
             [(Port::StorePeer, plane.store_peer_port), (Port::StoreClient, plane.store_client_port)]
         {

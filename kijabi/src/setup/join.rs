@@ -351,17 +351,18 @@ async fn prepare(args: &flags::Join, data: &Path) -> anyhow::Result<()> {
     let Examined { mut all, server, ca_pem, client, document } = examine(args, data).await?;
     let _held = crate::machine::lock::hold(data)?;
     let settings = &mut all.settings;
-    let cluster = &settings.cluster;
-    let may_be_balanced =
-        cluster.control_plane_endpoint.is_some() || cluster.floating_address.is_some();
     let (token, ignored) = (args.token.parse()?, &args.machine.ignore_preflight_errors);
     if args.control_plane {
-        if may_be_balanced {
-            let signed = csr::sign(&client, &settings.node_name, Purpose::Client).await?;
-            settings.api_servers = listed_servers(&node_client(&server, &ca_pem, &signed)?).await?;
-            ensure!(!settings.api_servers.is_empty(), NO_SERVERS);
+        let signed = csr::sign(&client, &settings.node_name, Purpose::Client).await?;
+        let mut servers = listed_servers(&node_client(&server, &ca_pem, &signed)?).await?;
+        // Just after a recovery, only dead servers may be listed.
+        if let Some(answering) = connectivity::own_address(&client).await {
+            servers.retain(|it| *it != answering);
+            servers.insert(0, answering);
         }
-        Joining { settings, ca_pem: &ca_pem, token, ignored }.check_master().await?;
+        ensure!(!servers.is_empty(), NO_SERVERS);
+        Joining { settings, ca_pem: &ca_pem, token, ignored }.check_master(&servers).await?;
+        settings.api_servers = servers;
         join_store(args, data, &client, settings).await?;
         Applied::at(document).save(data)?;
     } else {
@@ -369,7 +370,9 @@ async fn prepare(args: &flags::Join, data: &Path) -> anyhow::Result<()> {
         let node = node_client(&server, &ca_pem, &signed)?;
         let joining = Joining { settings, ca_pem: &ca_pem, token, ignored };
         let servers = joining.check_worker(&node, &listed_servers(&node).await?).await?;
-        if may_be_balanced {
+        // Any other balancer stays, because nothing else would name it as a fallback.
+        let cluster = &settings.cluster;
+        if cluster.control_plane_endpoint.is_some() || cluster.floating_address.is_some() {
             ensure!(!servers.is_empty(), NO_SERVERS);
             settings.api_servers = servers;
         }

@@ -79,6 +79,18 @@ def test_a_cluster_prunes_only_its_own_backups(cluster, is_restored):
     assert all(it.exists() for it in others)
 
 
+def test_a_master_joins_through_a_balancer_that_only_the_certificate_names(cluster):
+    balancer = cluster.new_machine()
+    first = cluster.found(f"--tls-san={balancer.address}")
+    cluster.load.stop()
+    forward = f"socat TCP-LISTEN:6443,fork,reuseaddr TCP:{first.address}:6443"
+    balancer.run(f"setsid --fork {forward} >/dev/null 2>&1")
+    cluster.join(second := cluster.new_machine(), as_master=True, server=balancer.address)
+    balancer.power_off()
+    eventually(lambda: second.run("kijabi status"), pause=1)
+    assert len(cluster.status(second)["store"]["members"]) == 2
+
+
 @long
 def test_commands_at_the_endpoint_neither_found_a_second_cluster_nor_restart_a_worker(cluster):
     endpoint = "--control-plane-endpoint=192.168.1.9"
