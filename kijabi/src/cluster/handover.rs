@@ -23,6 +23,9 @@ pub(crate) struct Handover {
     pub(crate) document: Option<Document>,
     /// The names of that machine's own settings.
     pub(crate) left_out: Vec<String>,
+    /// In a backup, the destination of the schedule, which is left out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) backups_to: Option<String>,
 }
 
 impl Handover {
@@ -56,6 +59,6 @@ impl Handover {
         }
         let (values, own): (Values, Values) =
             all.into_iter().partition(|it| table::is_of_cluster(&it.0));
-        Ok(Self { values, document, left_out: own.into_keys().collect() })
+        Ok(Self { values, document, left_out: own.into_keys().collect(), backups_to: None })
     }
 }

@@ -18,10 +18,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::legacy_formats::{self, Reported};
+use crate::machine::applied::Applied;
 use crate::machine::configuration::Configuration;
 use crate::machine::reachability::{self, Target};
 use crate::machine::settings::Settings;
-use crate::machine::table::{ENCRYPTION, SCHEDULER};
+use crate::machine::table::{BACKUP, ENCRYPTION, SCHEDULER};
 use crate::machine::values::{self, Values};
 use crate::machine::{api, layout, public};
 use crate::process::component;
@@ -79,7 +80,13 @@ pub(crate) fn handler(data: &Path, settings: &Settings, rest: AdminHandler) -> A
                 all.extend(now.values().into_iter().filter(|it| is_reloaded(&it.0)));
             }
             report.settings = legacy_formats::reported(&all, &settings.cluster);
-            report.in_force = Some(values::shown(&started));
+            let mut in_force = started.clone();
+            // The schedule, too, may have changed without one.
+            if let Some(mut now) = Applied::load(&data).started_with {
+                in_force.remove(BACKUP);
+                in_force.extend(now.remove_entry(BACKUP));
+            }
+            report.in_force = Some(values::shown(&in_force));
         }
         let told = answer(request.into_body(), report).map(|told| match told {
             Ok(text) => (StatusCode::OK, text),

@@ -45,6 +45,11 @@ impl Rollout {
         self.next.as_ref().unwrap_or(&self.settings)
     }
 
+    /// Whether it was read from a store that a recovery has made, and is not yet written there.
+    pub(crate) fn is_recovered(&self) -> bool {
+        self.cluster_id == 0
+    }
+
     /// After a failure, the machines that have the change are queued to roll back.
     pub(crate) fn end_turn(&mut self, failure: Option<&str>) {
         let machine = self.queue.remove(0);
@@ -64,8 +69,9 @@ impl Rollout {
 /// A handle on the rollout's key, through this machine's member.
 pub(crate) struct Slot {
     pub(crate) store: StoreClient,
-    key: CertificateKey,
-    cluster_id: u64,
+    pub(crate) key: CertificateKey,
+    /// As of the last read.
+    pub(crate) cluster_id: u64,
     /// The revision last read or written; 0 if the key does not exist.
     pub(crate) revision: i64,
 }

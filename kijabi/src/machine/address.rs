@@ -170,12 +170,12 @@ async fn take_successors(data: &Path, settings: &mut Settings) -> anyhow::Result
         // Record the old address first.
         state.save(data)?;
         settings.node_ip = new;
-        settings.save(data)?;
+        save(data, settings)?;
     }
     if let Some(new) = second_successor(settings, &state, &all)? {
         tracing::info!(%new, "this machine has a new address of its second IP family");
         settings.second_node_ip = Some(new);
-        settings.save(data)?;
+        save(data, settings)?;
     }
     if let Some(device) = settings.second_node_ip.and_then(|it| address_state::device_of(it, &all))
     {
@@ -183,6 +183,15 @@ async fn take_successors(data: &Path, settings: &mut Settings) -> anyhow::Result
     }
     state.note(settings.node_ip, &all);
     state.save(data)
+}
+
+/// The file's backup schedule may be newer than this process, and an old one would count as an edit.
+fn save(data: &Path, settings: &mut Settings) -> anyhow::Result<()> {
+    let saved = Settings::load(data).ok().flatten().and_then(|it| it.control_plane);
+    if let Some((plane, saved)) = settings.control_plane.as_mut().zip(saved) {
+        plane.backup = saved.backup;
+    }
+    settings.save(data)
 }
 
 /// Resolves when [`settle`] has a new address to move to. Any other loss of the address is logged.

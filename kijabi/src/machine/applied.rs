@@ -33,6 +33,9 @@ pub(crate) struct Applied {
     pub(crate) started_with: Option<Values>,
     /// The version that failed here (`None` for a local change), and why.
     pub(crate) failure: Option<(Option<i64>, String)>,
+    /// The machine's backup schedule when it was last merged with the cluster's. A release up to
+    /// 0.4.0 drops this field when it changes a setting, so its changes are merged as disagreements.
+    pub(crate) schedule: Option<String>,
 }
 
 impl Document {
@@ -51,8 +54,8 @@ impl Document {
 }
 
 impl Applied {
-    pub(crate) fn at(document: Option<Document>) -> Self {
-        Self { document, ..Self::default() }
+    pub(crate) fn at(document: Option<Document>, schedule: Option<String>) -> Self {
+        Self { document, schedule, ..Self::default() }
     }
 
     /// A machine that has lost the file keeps its settings, as one of an earlier release does.

@@ -42,6 +42,11 @@ pub(crate) fn running(data: &Path) -> Option<Pid> {
     named.filter(|pid| !runs_another(*pid, data)).or_else(|| lock_holder(data))
 }
 
+/// Whether the machine runs, and has not failed.
+pub(crate) fn is_up(data: &Path) -> bool {
+    running(data).is_some() && !data.join(layout::LAST_ERROR).exists()
+}
+
 /// Compares inodes, because the process may see the directory under another path.
 fn runs_another(pid: Pid, data: &Path) -> bool {
     let inode = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));

@@ -133,7 +133,7 @@ pub(crate) struct ControlPlane {
     /// Ports at which Ingresses are served, once there are any, or `none`.
     #[serde(default, skip_serializing_if = "IngressPorts::are_usual")]
     pub(crate) ingress_ports: IngressPorts,
-    /// This machine's backup schedule, used while it holds the backup Lease.
+    /// A copy of the cluster's backup schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) backup: Option<Schedule>,
 }

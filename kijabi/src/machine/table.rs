@@ -39,6 +39,7 @@ pub(crate) struct Setting {
     pub(crate) place: &'static str,
 }
 
+pub(crate) const BACKUP: &str = "backup-dir";
 pub(crate) const SCHEDULER: &str = "scheduler-arg";
 pub(crate) const ENCRYPTION: &str = "apiserver-arg:encryption-provider-config";
 const RANGES: &str =
@@ -61,6 +62,7 @@ pub(crate) const TABLE: [Setting; 36] = [
     row("controller-manager-arg", Cluster, Map, "/components.yaml/controllers"),
     row(SCHEDULER, Cluster, Single, "/scheduler.yaml"),
     row("ingress-ports", Cluster, Single, "/machine.yaml/control-plane/ingress-ports"),
+    row(BACKUP, Cluster, Single, "/machine.yaml/control-plane/backup"),
     row("disable", Cluster, Names, "/machine.yaml/disable"),
     row("disable-servicelb", Cluster, Single, "/machine.yaml/network/disable-servicelb"),
     row("ipv6-masquerade", Cluster, Single, "/components.yaml/ipv6-masquerade"),
@@ -76,7 +78,6 @@ pub(crate) const TABLE: [Setting; 36] = [
     row("kubelet-port", Machine, Single, "/machine.yaml/kubelet-port"),
     row("local-api-port", Machine, Single, "/machine.yaml/local-api-port"),
     row("apiserver-bind-port", Machine, Single, "/machine.yaml/control-plane/bind-port").fixed("nodes and kubeconfigs have it"),
-    row("backup-dir", Machine, Single, "/machine.yaml/control-plane/backup"),
     row("pod-network-mtu", Machine, Single, "/machine.yaml/network/mtu"),
     row("ignore-host-firewall", Machine, Single, "/machine.yaml/network/ignore-host-firewall"),
     row("reserved-ports", Machine, Single, "/machine.yaml/network/reserved-ports"),
@@ -128,7 +129,7 @@ pub(crate) fn find(name: &str) -> anyhow::Result<Setting> {
     let flag = match split(name).0 {
         "apiserver-advertise-address" => "node-ip",
         "apiserver-cert-extra-sans" => "tls-san",
-        "backup-every" | "backup-keep" => "backup-dir",
+        "backup-every" | "backup-keep" => BACKUP,
         "cni-bin-dir" => "cni-conf-dir",
         "resolv-conf" => "kubelet-arg",
         flag => flag,

@@ -83,7 +83,7 @@ pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
     let client = wait_until_settled(&data).await?;
     cluster_backup::forget_old_machines(&client, &settings.node_name, now, false).await?;
     if settings.plane()?.backup.is_none()
-        && let Err(error) = cluster_backup::shared::carry_over(&data).await
+        && let Err(error) = cluster_backup::legacy::carry_over(&data).await
     {
         say(format_args!("[recover] scheduled backups are not resumed: {error:#}"));
     }

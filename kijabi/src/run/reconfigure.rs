@@ -8,6 +8,7 @@ use kijabi_common::clock;
 use tokio::time::{sleep, timeout};
 
 use super::validate;
+use crate::backup::cluster::setting as backup_setting;
 use crate::cluster::rollout::{Rollout, Slot, TURN_TIMEOUT};
 use crate::cluster::voters;
 use crate::machine::applied::{Applied, Document};
@@ -123,6 +124,7 @@ impl<'a> Follower<'a> {
         };
         let (name, mut applied) = (&self.settings.node_name, Applied::load(self.data));
         let mut rollout = self.read(&mut slot, &mut applied, is_start).await?;
+        backup_setting::reconcile(self.data, &mut slot, &mut rollout, &mut applied).await?;
         if rollout.queue.is_empty() && outcome(&applied, &rollout.settings).is_none() {
             may_restart(self.data, self.settings).await?;
             rollout.queue.push(name.clone());

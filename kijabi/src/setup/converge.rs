@@ -20,7 +20,7 @@ use crate::machine::applied::Applied;
 use crate::machine::configuration::Configuration;
 use crate::machine::table;
 use crate::machine::values::{self, Values, show};
-use crate::machine::{layout, pid, service, store_args, trial};
+use crate::machine::{pid, service, store_args, trial};
 use crate::process::say;
 use crate::program::previous::Previous;
 use crate::run::{reconfigure, validate};
@@ -100,7 +100,9 @@ impl Request<'_> {
                 }
         });
         // A machine that is down may need the new settings to start at all.
-        let is_up = pid::running(data).is_some() && !data.join(layout::LAST_ERROR).exists();
+        let is_up = pid::is_up(data);
+        // Parts of a schedule may then stem from an old copy. The machine merges it when it starts.
+        shared.retain(|name, value| is_up || name != table::BACKUP || value.is_null());
         own.retain(|name, _| !is_up || !shared.contains_key(name));
         let name = &now.settings.node_name;
         print(name, &own, &applied.working(&saved));

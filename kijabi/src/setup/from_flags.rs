@@ -18,7 +18,7 @@ use crate::machine::configuration::Configuration;
 use crate::machine::settings::{Cluster, ControlPlane, Schedule, Settings};
 use crate::machine::table::{self, Form, SCHEDULER};
 use crate::machine::values::{File, Values};
-use crate::machine::{address, public};
+use crate::machine::{address, api, pid, public};
 use crate::process::{component, say};
 use crate::run::validate;
 
@@ -225,7 +225,10 @@ pub(super) fn of_backup(
     });
     let handover: Handover = serde_json::from_str(text).context(handover::NAME)?;
     handover.warn_of_differences();
-    let Handover { mut values, mut left_out, .. } = handover;
+    let Handover { mut values, mut left_out, backups_to, .. } = handover;
+    if let Some(folder) = backups_to {
+        warn_not_resumed(machine, &folder);
+    }
     let mut files = Configuration::new(backup, settings.clone());
     files.scheduler = saved.text(SCHEDULER_FILE).map(str::to_owned);
     let with_flags = |text| {
@@ -260,7 +263,7 @@ pub(super) fn of_backup(
 }
 
 /// The edits that the flags make to an existing machine. `init` has further flags.
-pub(super) fn edits(
+pub(super) async fn edits(
     machine: &Machine,
     init: Option<&Init>,
     now: &Configuration,
@@ -275,23 +278,46 @@ pub(super) fn edits(
         cluster.floating_address = args.floating_address;
     }
     let mut plane = control_plane(&machine)?;
-    let before = now.settings.control_plane.as_ref().and_then(|it| it.backup.as_ref());
-    if let Some((new, old)) = plane.backup.as_mut().zip(before) {
-        let is_typed = |flag: &str| machine.given.iter().any(|it| it == flag);
-        if !is_typed("backup-every") {
-            new.every.clone_from(&old.every);
+    if plane.backup.is_some() && now.is_master() {
+        let mut before = now.settings.plane()?.backup.clone();
+        if pid::is_up(&now.data) {
+            // This machine's copy is old if it has just been off.
+            let read = api::until_done(async || cluster_backup::setting::read(&now.data).await);
+            before = cluster_backup::setting::longest(read.await?, before);
         }
-        if !is_typed("backup-keep") {
-            new.keep = old.keep;
-        }
-        if new.folder == old.folder && !new.s3.contains_key("AWS_ACCESS_KEY_ID") {
-            new.s3 = old.s3.clone().into_iter().chain(new.s3.clone()).collect();
-        }
+        complete_schedule(&machine, &mut plane, before.as_ref());
     }
     (settings.cluster, settings.control_plane) = (cluster, Some(plane));
     let other = address.and_then(|given| given.iter().find(|it| own.iter().all(|own| own != *it)));
     settings.node_ip = other.unwrap_or(now.settings.node_ip);
     Ok(typed(&machine, configuration(&machine, &now.data, settings).values()))
+}
+
+/// Takes the parts of a schedule that have no flag from the one that it replaces.
+pub(super) fn complete_schedule(
+    machine: &Machine,
+    plane: &mut ControlPlane,
+    old: Option<&Schedule>,
+) {
+    let Some((new, old)) = plane.backup.as_mut().zip(old) else { return };
+    let is_typed = |flag: &str| machine.given.iter().any(|it| it == flag);
+    if !is_typed("backup-every") {
+        new.every.clone_from(&old.every);
+    }
+    if !is_typed("backup-keep") {
+        new.keep = old.keep;
+    }
+    if new.folder == old.folder && !new.s3.contains_key("AWS_ACCESS_KEY_ID") {
+        new.s3 = old.s3.clone().into_iter().chain(new.s3.clone()).collect();
+    }
+}
+
+pub(super) fn warn_not_resumed(machine: &Machine, folder: &str) {
+    if machine.backup_dir.is_none() {
+        say(format_args!(
+            "[restore] backups to {folder} are not resumed: see `kijabi settings set --backup-dir`"
+        ));
+    }
 }
 
 pub(super) fn names<'a>(all: impl IntoIterator<Item = &'a String>) -> String {

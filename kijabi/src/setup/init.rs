@@ -109,8 +109,8 @@ async fn populate(
         } else {
             say(format_args!("[takeover] until then, the Nodes of the other servers stay"));
         }
-        if args.machine.backup_dir.is_none() {
-            cluster_backup::shared::drop_restored_schedule(data).await?;
+        if let Some(old) = cluster_backup::legacy::drop_restored(data).await? {
+            from_flags::warn_not_resumed(&args.machine, &old.folder.to_string());
         }
     } else if settings.plane()?.store_joins.is_empty() {
         // A cluster that was restored or taken over keeps the add-ons that it had.
@@ -224,7 +224,7 @@ async fn repeat(
     } else {
         say(format_args!("[init] resuming an earlier run"));
     }
-    let edits = from_flags::edits(&args.machine, Some(args), &now)?;
+    let edits = from_flags::edits(&args.machine, Some(args), &now).await?;
     check_detector(args, now.clone().changed(&edits)?.settings.plane()?)?;
     if !args.machine.dry_run {
         cluster_backup::commit_staged(data)?;
@@ -263,7 +263,8 @@ async fn prepare(args: &flags::Init, data: &Path) -> anyhow::Result<Settings> {
     if args.secrets_encryption {
         encryption::ensure(&data.join(layout::PKI_DIR))?;
     }
-    Applied::default().save(data)?;
+    let schedule = cluster_backup::setting::shown(all.settings.plane()?.backup.as_ref());
+    Applied::at(None, Some(schedule)).save(data)?;
     all.save()?;
     cluster_backup::commit_staged(data)?;
     if backup.is_none() && args.machine.backup_dir.is_none() {

@@ -23,12 +23,13 @@ use super::init::{self, start_and_wait};
 use super::preflight::{self, Plan};
 use super::store_member::join_store;
 use super::{components, from_flags};
+use crate::backup::cluster::setting as backup_setting;
 use crate::cli::machine as flags;
 use crate::cluster::discovery::{self, Trust, bootstrap_client};
 use crate::cluster::handover::Handover;
 use crate::cluster::{kubeadm, skew};
 use crate::machine::api::{CLUSTER_POLL, VERIFY_TIMEOUT, api_client, first_ready, readiness};
-use crate::machine::applied::{Applied, Document};
+use crate::machine::applied::Applied;
 use crate::machine::configuration::Configuration;
 use crate::machine::csr::{self, Purpose};
 use crate::machine::identity::NodeIdentity;
@@ -96,7 +97,7 @@ async fn repeat(args: &flags::Join, data: &Path) -> anyhow::Result<()> {
         "{} belongs to a machine that joined otherwise, and --control-plane cannot change",
         data.display()
     );
-    let mut edits = from_flags::edits(&args.machine, None, &now)?;
+    let mut edits = from_flags::edits(&args.machine, None, &now).await?;
     say(format_args!("[join] resuming an earlier run"));
     if args.control_plane {
         // A master needs neither that server nor the token any more, so they may be gone.
@@ -292,8 +293,8 @@ struct Examined {
     ca_pem: String,
     /// With the bootstrap token.
     client: Client,
-    /// The version of the cluster's settings that `all` stems from.
-    document: Option<Document>,
+    /// The cluster's settings that `all` stems from.
+    applied: Applied,
 }
 
 /// Verifies the cluster and checks this machine. Nothing is changed.
@@ -325,6 +326,10 @@ async fn examine(args: &flags::Join, data: &Path) -> anyhow::Result<Examined> {
     };
     handover.warn_of_differences();
     let Handover { values, document, .. } = handover;
+    let schedule = backup_setting::of(&values)?;
+    if let Some(plane) = &mut settings.control_plane {
+        from_flags::complete_schedule(&machine, plane, schedule.as_ref());
+    }
     // kubeadm-config lacks a change whose command was interrupted.
     let changed = document.iter().flat_map(|it| it.versions.keys());
     let changed = changed.filter(|name| table::find(name).is_ok_and(|it| it.is_described()));
@@ -343,12 +348,13 @@ async fn examine(args: &flags::Join, data: &Path) -> anyhow::Result<Examined> {
     let plan = Plan { skew_error, ..init::plan(data, &all.settings) };
     preflight::check(&plan, &args.machine.ignore_preflight_errors)?;
     reject_duplicate_name(&client, &all.settings, data).await?;
-    Ok(Examined { all, server, ca_pem, client, document })
+    let applied = Applied::at(document, schedule.map(|it| backup_setting::shown(Some(&it))));
+    Ok(Examined { all, server, ca_pem, client, applied })
 }
 
 /// The one-time setup before the machine's roles start.
 async fn prepare(args: &flags::Join, data: &Path) -> anyhow::Result<()> {
-    let Examined { mut all, server, ca_pem, client, document } = examine(args, data).await?;
+    let Examined { mut all, server, ca_pem, client, applied } = examine(args, data).await?;
     let _held = crate::machine::lock::hold(data)?;
     let settings = &mut all.settings;
     let (token, ignored) = (args.token.parse()?, &args.machine.ignore_preflight_errors);
@@ -364,7 +370,7 @@ async fn prepare(args: &flags::Join, data: &Path) -> anyhow::Result<()> {
         Joining { settings, ca_pem: &ca_pem, token, ignored }.check_master(&servers).await?;
         settings.api_servers = servers;
         join_store(args, data, &client, settings).await?;
-        Applied::at(document).save(data)?;
+        applied.save(data)?;
     } else {
         let signed = csr::sign(&client, &settings.node_name, Purpose::Client).await?;
         let node = node_client(&server, &ca_pem, &signed)?;

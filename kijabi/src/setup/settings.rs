@@ -68,7 +68,7 @@ async fn set(mut args: Init) -> anyhow::Result<()> {
     }
     args.machine.components.resolve()?;
     let now = Configuration::load(&args.machine.data.data_dir)?;
-    let mut edits = from_flags::edits(&args.machine, Some(&args), &now)?;
+    let mut edits = from_flags::edits(&args.machine, Some(&args), &now).await?;
     // Each machine gets a copy, so that a file that was made for this command may be deleted.
     for item in edits.values_mut().filter_map(Value::as_array_mut).flatten() {
         if let Some(text) = File::of(item).and_then(|it| it.text) {

@@ -113,7 +113,8 @@ def test_a_join_a_change_and_a_restore(cluster, table):
         assert (before[row["name"]] == joined[row["name"]]) == (row in shared), row
     assert "[settings] unchanged" in first.run(first.setup_command(f"kijabi init {flags(table, 0)}"))
     first.run(f"kijabi backup cluster {(backup := cluster.lan.directory / 'backup.tar')}")
-    backed_up = saved(first, shared)
+    restored = [it for it in shared if it["name"] != "backup-dir"]
+    backed_up = saved(first, restored)
 
     for row in (it for it in table if it["fixed"]):
         code, said = first.attempt(first.setup_command(f"kijabi init {flags([row], 1)}"))
@@ -130,11 +131,12 @@ def test_a_join_a_change_and_a_restore(cluster, table):
 
     second.power_off()
     first.run(f"kijabi recover --force --from-backup {backup}")
-    assert saved(first, shared) == backed_up
+    assert saved(first, restored) == backed_up and "/run/two" in saved(first, shared)["backup-dir"]
     first.power_off()
     heir = cluster.new_machine()
     said = heir.run(heir.setup_command(f"kijabi init --from-backup {backup}"))
-    assert saved(heir, shared) == backed_up and "public-interface" in said, said
+    assert saved(heir, restored) == backed_up and "public-interface" in said, said
+    assert saved(heir, shared)["backup-dir"] == "None" and "/run/one are not resumed" in said, said
 
 
 @long
@@ -142,7 +144,8 @@ def test_an_upgrade_and_its_rollback(cluster, table, releases):  # noqa: F811
     (old, new), (first, second) = releases, found(cluster, table)
     second.file("inherited/token-auth-file").write_text("own,guest,1\n")
     second.restart()
-    before = [saved(it, table) for it in cluster.masters]
+    # An earlier release has the schedule only where it was given.
+    before = [saved(it, table) | {"backup-dir": saved(first, table)["backup-dir"]} for it in cluster.masters]
 
     def admits(machine, token):
         ask = f"curl -sk --noproxy '*' -H 'Authorization: Bearer {token}' https://127.0.0.1:6443/api"

@@ -170,9 +170,10 @@ pub(crate) fn describe(path: &Path) -> anyhow::Result<Description> {
     description_in(open(path)?, path)
 }
 
-/// The owner of the backup that begins with these bytes.
-pub(super) fn owner(head: &[u8]) -> Option<String> {
-    description_in(tar::Archive::new(head), Path::new("")).ok()?.owner
+/// The owner of the backup that begins with these bytes, and the machine that made it.
+pub(super) fn owner(head: &[u8]) -> Option<(String, String)> {
+    let description = description_in(tar::Archive::new(head), Path::new("")).ok()?;
+    Some((description.owner?, description.node_name))
 }
 
 fn description_in(

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::BackupRunner;
+use super::schedule::default_schedule;
 use crate::machine::backup_location::Location;
 use crate::machine::settings::Settings;
 
@@ -38,13 +39,10 @@ impl LastBackup {
     /// The newest of this machine's recorded backup and those at its schedule's destination.
     pub(crate) async fn find(data: &Path, settings: Option<&Settings>) -> Option<Self> {
         let scheduled = async {
-            let schedule = match &settings?.control_plane.as_ref()?.backup {
-                Some(own) => own.clone(),
-                None => tokio::time::timeout(LIST_TIMEOUT, super::shared::schedule(data))
-                    .await
-                    .ok()??,
-            };
-            let keeper = BackupRunner::new(&schedule, data, "").ok()?;
+            let settings = settings?;
+            let own = settings.control_plane.as_ref()?.backup.clone();
+            let schedule = own.unwrap_or_else(|| default_schedule(data));
+            let keeper = BackupRunner::new(&schedule, data, &settings.node_name).ok()?;
             let (time, name) = tokio::time::timeout(LIST_TIMEOUT, keeper.last()).await.ok()??;
             Some(Self { time: time.to_string(), location: schedule.folder.join(&name).to_string() })
         };

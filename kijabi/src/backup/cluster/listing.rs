@@ -13,8 +13,11 @@ use crate::machine::backup_location::{Location, Variables};
 const HEAD_BYTES: usize = 64 << 10;
 
 impl Location {
-    /// The cluster whose schedule has made this file, if any.
-    pub(super) async fn owner(&self, variables: &Variables) -> anyhow::Result<Option<String>> {
+    /// The cluster whose schedule has made this file, if any, and the machine.
+    pub(super) async fn owner(
+        &self,
+        variables: &Variables,
+    ) -> anyhow::Result<Option<(String, String)>> {
         let head = match self {
             Self::File(path) => {
                 let (file, mut head) = (tokio::fs::File::open(path).await?, Vec::new());

@@ -7,11 +7,13 @@ mod archive;
 mod bucket;
 mod history;
 mod last;
+pub(crate) mod legacy;
 mod listing;
 pub(crate) mod node_marks;
 pub(crate) mod original;
 pub(crate) mod record;
 mod schedule;
+pub(crate) mod setting;
 pub(crate) mod shared;
 mod staging;
 pub(crate) mod stopped;
@@ -160,7 +162,10 @@ async fn cancelled(data: &Path, given: &Variables) {
     for file in [SNAPSHOT, UPLOAD] {
         let _ = std::fs::remove_file(data.join(file));
     }
-    abort_upload(data, &with_schedules(data, given).await).await;
+    // Without a quorum, the search for a schedule would delay a shutdown.
+    if data.join(JOURNAL).exists() {
+        abort_upload(data, &with_schedules(data, given).await).await;
+    }
 }
 
 /// Writes a store snapshot into the data directory.
@@ -192,6 +197,12 @@ fn pack(data: &Path, description: Description, snapshot: &Path, to: &Path) -> an
     let mut handover = Handover::of(data)?;
     // It is a file of its own, as 0.3.0 expects.
     handover.values.remove(table::SCHEDULER);
+    // A restore elsewhere must not write among the original's backups.
+    handover.backups_to = setting::of(&handover.values)?.map(|it| it.folder.to_string());
+    handover.left_out.extend(handover.values.remove_entry(table::BACKUP).map(|it| it.0));
+    if let Some(document) = &mut handover.document {
+        document.values.remove(table::BACKUP);
+    }
     let handover = serde_json::to_vec_pretty(&handover)?;
     anyhow::ensure!(handover.len() as u64 <= archive::TEXT_BYTES_MAX, "the settings are too large");
     let files = files.chain(settings).chain([(handover::NAME.to_owned(), handover)]).collect();

@@ -1,8 +1,10 @@
 //! The status of scheduled backups, published by the machine that makes them.
 //!
-//! It is a store key outside the Kubernetes API, and is valid while the backup Lease exists.
+//! It is a store key outside the Kubernetes API, and is valid while the backup Lease exists. A
+//! machine whose local backups fail has a key of its own, which expires unless they keep failing.
 
 use std::path::Path;
+use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
 use kijabi_client::time;
@@ -17,10 +19,12 @@ use crate::machine::backup_location::Variables;
 use crate::machine::settings::Schedule;
 
 pub(super) const KEY: &str = "/kijabi/backup";
+/// Followed by a machine's name.
+const LOCAL_PREFIX: &str = "/kijabi/backup/";
 /// Any machine with a schedule has taken the Lease by then.
 const VACANT_SECONDS: i64 = 60;
 /// A backup that takes longer is considered hung.
-const OVERDUE_SECONDS: u64 = 3_600;
+pub(super) const OVERDUE: Duration = Duration::from_secs(3_600);
 
 #[derive(Serialize, Deserialize)]
 struct Record {
@@ -33,17 +37,59 @@ struct Record {
     failure: Option<String>,
 }
 
+impl Record {
+    fn new(machine: &str, of: &Schedule, failure: Option<String>) -> Self {
+        let schedule = Schedule { s3: Variables::new(), ..of.clone() };
+        Self { machine: machine.into(), schedule, time: time::now().as_second(), failure }
+    }
+
+    fn failed(&self) -> Option<String> {
+        let why = self.failure.as_ref()?;
+        Some(format!("the last scheduled backup on {} failed: {why}", self.machine))
+    }
+}
+
 pub(super) async fn publish(data: &Path, machine: &str, of: &Schedule, failure: Option<String>) {
-    let schedule = Schedule { s3: Variables::new(), ..of.clone() };
-    let record =
-        Record { machine: machine.into(), schedule, time: time::now().as_second(), failure };
+    let record = Record::new(machine, of, failure);
     let written = async {
         let store = StoreClient::connect(&Access::of_machine(data)).await?;
         store.put(KEY.as_bytes(), serde_json::to_vec(&record)?, 0).await
     };
-    if let Err(error) = written.await {
+    warn_if_failed(written.await);
+}
+
+pub(super) async fn fail_local(
+    data: &Path,
+    machine: &str,
+    of: &Schedule,
+    why: String,
+    ttl: Duration,
+) {
+    let (key, record) = (format!("{LOCAL_PREFIX}{machine}"), Record::new(machine, of, Some(why)));
+    let written = async {
+        let store = StoreClient::connect(&Access::of_machine(data)).await?;
+        let lease = store.grant_lease(ttl.as_secs().try_into()?).await?;
+        store.put(key.as_bytes(), serde_json::to_vec(&record)?, lease).await
+    };
+    warn_if_failed(written.await);
+}
+
+pub(super) async fn clear_local(data: &Path, machine: &str) {
+    let key = format!("{LOCAL_PREFIX}{machine}");
+    let deleted =
+        async { StoreClient::connect(&Access::of_machine(data)).await?.delete(&key).await };
+    warn_if_failed(deleted.await);
+}
+
+fn warn_if_failed(written: anyhow::Result<()>) {
+    if let Err(error) = written {
         tracing::warn!("cannot record the state of backups: {error:#}");
     }
+}
+
+/// How many backups the last holder of the Lease has kept.
+pub(super) async fn retention(data: &Path) -> anyhow::Result<Option<u32>> {
+    Ok(load(&Access::of_machine(data)).await?.map(|it| it.schedule.keep))
 }
 
 async fn load(access: &Access) -> anyhow::Result<Option<Record>> {
@@ -65,15 +111,23 @@ pub(crate) async fn problem(
     data: &Path,
     client: &Client,
 ) -> anyhow::Result<Option<(Option<String>, String, String)>> {
-    let Some(record) = load(&Access::of_machine(data)).await? else { return Ok(None) };
+    let access = Access::of_machine(data);
+    let local = StoreClient::connect(&access).await?.below(LOCAL_PREFIX).await?;
+    if let Some(pair) = local.first() {
+        let record: Record = serde_json::from_slice(&pair.value)?;
+        let remedy = format!("check {}", record.schedule.folder);
+        return Ok(record.failed().map(|message| (Some(record.machine), message, remedy)));
+    }
+    let Some(record) = load(&access).await? else { return Ok(None) };
     let lease = Api::<Lease>::namespaced(client.clone(), "kube-system").get_opt(LEASE).await?;
     let Some(renewed) = lease.and_then(|it| it.spec?.renew_time) else { return Ok(None) };
-    let Record { machine, schedule, time: written, failure } = record;
+    let failed = record.failed();
+    let Record { machine, schedule, time: written, .. } = record;
     let (now, folder) = (time::now().as_second(), &schedule.folder);
-    let patience = every(&schedule.every)?.as_secs().saturating_add(OVERDUE_SECONDS);
+    let patience = every(&schedule.every)?.as_secs().saturating_add(OVERDUE.as_secs());
     Ok(if now - renewed.0.as_second() > VACANT_SECONDS {
-        let remedy = "set `backup` under control-plane in machine.yaml and restart kijabi; to do without: \
-                      kijabi backup unschedule";
+        let remedy =
+            "run `kijabi settings set --backup-dir`; to do without: kijabi backup unschedule";
         Some((
             None,
             format!("no machine makes the backups to {folder} that {machine} made: {remedy}"),
@@ -81,8 +135,6 @@ pub(crate) async fn problem(
         ))
     } else {
         let is_overdue = u64::try_from(now - written).is_ok_and(|age| age > patience);
-        let failed =
-            failure.map(|why| format!("the last scheduled backup on {machine} failed: {why}"));
         let message =
             failed.or(is_overdue.then(|| format!("the scheduled backup on {machine} is overdue")));
         message.map(|message| (Some(machine), message, format!("check {folder}")))

@@ -1,8 +1,9 @@
 //! Makes and prunes scheduled backups, and reports failures in the log, a Node Event and metrics.
 //!
 //! A Lease elects one machine to do this. A new leader starts with a backup unless its destination
-//! has a recent one.
+//! has a recent one. Backups into the data directory need no Lease: every machine makes its own.
 
+use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -19,12 +20,12 @@ use kijabi_common::tasks::Shutdown;
 use kube::{Api, Client};
 use prometheus::{IntCounter, IntGauge};
 
-use super::{LastBackup, record};
+use super::{LastBackup, record, setting};
 use crate::cluster::access::Access;
 use crate::cluster::bootstrap_token;
 use crate::cluster::store::Client as StoreClient;
 use crate::machine::api;
-use crate::machine::backup_location::Location;
+use crate::machine::backup_location::{Location, Variables};
 use crate::machine::settings::Schedule;
 
 /// The Lease of the machine that makes backups.
@@ -51,7 +52,17 @@ static LAST: LazyLock<IntGauge> = LazyLock::new(|| {
     gauge
 });
 
-/// Makes backups while this machine holds the Lease.
+/// The schedule of a cluster that has no other.
+pub(super) fn default_schedule(data: &Path) -> Schedule {
+    let folder = Location::File(data.join("backups"));
+    Schedule { folder, s3: Variables::new(), every: "12h".to_owned(), keep: 5 }
+}
+
+pub(super) fn is_local(schedule: &Schedule, data: &Path) -> bool {
+    schedule.folder == default_schedule(data).folder
+}
+
+/// Makes local backups, or others while this machine holds the Lease.
 #[derive(Clone, Debug)]
 pub(crate) struct BackupRunner {
     data: PathBuf,
@@ -83,6 +94,13 @@ impl BackupRunner {
         LAST.set(last.map_or(0, |(last, _)| last.as_second()));
         let (name, api) = (self.node_name.clone(), EventApi::Core);
         let events = Recorder::spawn(client.clone(), LEASE, name, api, shutdown.clone());
+        if is_local(&self.schedule, &self.data) {
+            tokio::select! {
+                () = shutdown.wait() => {}
+                () = self.back_up_periodically(&events) => {}
+            }
+            return super::cancelled(&self.data, &self.schedule.s3).await;
+        }
         let election = Election { client, namespace: "kube-system", name: LEASE, identity: holder };
         election
             .run(&shutdown, |term| {
@@ -99,28 +117,53 @@ impl BackupRunner {
     }
 
     async fn back_up_periodically(&self, events: &Recorder) {
-        let publish =
-            |failure| record::publish(&self.data, &self.node_name, &self.schedule, failure);
         // Only a successful backup clears a failure; a restart or a new leader does not.
-        let mut is_owed = record::has_failed(&self.data).await;
+        let mut is_owed =
+            !is_local(&self.schedule, &self.data) && record::has_failed(&self.data).await;
         if !is_owed {
-            publish(None).await;
+            self.publish(None).await;
         }
         loop {
-            match self.save_when_due(std::mem::take(&mut is_owed)).await {
+            let saved = tokio::select! {
+                saved = self.save_when_due(std::mem::take(&mut is_owed)) => saved,
+                never = self.report_hang() => match never {},
+            };
+            match saved {
                 Ok(saved) => {
                     LAST.set(time::now().as_second());
                     tracing::info!(file = %saved, "the cluster was backed up");
-                    publish(None).await;
+                    self.publish(None).await;
                     // The file may be moved away or overwritten at once, which makes the next one due.
                     tokio::time::sleep(self.every.min(RETRY_MAX) / 2).await;
                 }
                 Err(error) => {
                     self.report_failure(events, &error);
-                    publish(Some(format!("{error:#}"))).await;
+                    self.publish(Some(format!("{error:#}"))).await;
                     tokio::time::sleep(self.every.min(RETRY_MAX)).await;
                 }
             }
+        }
+    }
+
+    async fn publish(&self, failure: Option<String>) {
+        let (data, name) = (&self.data, &self.node_name);
+        match failure {
+            _ if !is_local(&self.schedule, data) => {
+                record::publish(data, name, &self.schedule, failure).await;
+            }
+            Some(why) => record::fail_local(data, name, &self.schedule, why, RETRY_MAX * 2).await,
+            None => record::clear_local(data, name).await,
+        }
+    }
+
+    /// Only failures of local backups are recorded, so no record's age shows that one is overdue.
+    async fn report_hang(&self) -> Infallible {
+        tokio::time::sleep(self.every.saturating_add(record::OVERDUE)).await;
+        loop {
+            if is_local(&self.schedule, &self.data) {
+                self.publish(Some("it is overdue".to_owned())).await;
+            }
+            tokio::time::sleep(RETRY_MAX).await;
         }
     }
 
@@ -153,7 +196,13 @@ impl BackupRunner {
             made.with_context(|| format!("cannot create {}", folder.display()))?;
         }
         super::save_as(&self.data, &file, &self.schedule.s3, Some(owner.clone())).await?;
-        for (_, old) in self.made_by(&owner, usize::MAX).await?.iter().skip(self.keep) {
+        let all = self.made_by(&owner, usize::MAX).await?;
+        let is_default = self.schedule == default_schedule(&self.data);
+        if !setting::is_undisputed(&self.data, &self.schedule, is_default).await.unwrap_or(false) {
+            tracing::info!("old backups stay for now: the schedule may be changing");
+            return Ok(file);
+        }
+        for (_, old) in all.iter().skip(self.keep) {
             // Deletion may be forbidden, for example by an object lock; the backup still succeeded.
             if let Err(error) = self.schedule.folder.join(old).remove(&self.schedule.s3).await {
                 tracing::warn!("cannot remove an old backup: {error:#}");
@@ -186,6 +235,9 @@ impl BackupRunner {
 
     /// This cluster's newest backup.
     pub(super) async fn last(&self) -> Option<(Timestamp, String)> {
+        if is_local(&self.schedule, &self.data) && self.found().await.ok()?.is_empty() {
+            return None;
+        }
         self.made_by(&self.owner().await.ok()?, 1).await.ok()?.pop()
     }
 
@@ -197,7 +249,11 @@ impl BackupRunner {
         {
             let file = self.schedule.folder.join(&name);
             let is_own = match file.owner(&self.schedule.s3).await {
-                Ok(named) => named.as_deref() == Some(owner),
+                // Another machine's local backups may be on the same mount.
+                Ok(named) => named.is_some_and(|(cluster, machine)| {
+                    cluster == owner
+                        && (machine == self.node_name || !is_local(&self.schedule, &self.data))
+                }),
                 Err(error) => {
                     tracing::warn!(%file, "cannot tell whose backup this is: {error:#}");
                     // With write-only credentials, a backup would otherwise always be due.
@@ -248,7 +304,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let schedule = Schedule {
             folder: Location::File(folder.path().join("backups")),
-            s3: super::super::Variables::new(),
+            s3: Variables::new(),
             every: "1h30m".into(),
             keep: 2,
         };
