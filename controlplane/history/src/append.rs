@@ -229,8 +229,12 @@ impl Batch<'_> {
         if are_status.contains(&Some(false)) && head.spent <= 2 * self.burst() {
             return Ok(None);
         }
-        record.author = (are_status == [Some(true); 2])
-            .then(|| Author { subresource: "status".into(), ..Author::default() });
+        record.author = if are_status == [Some(true); 2] {
+            Some(Author { subresource: "status".into(), ..Author::default() })
+        } else {
+            let both = last.author.as_ref().zip(*author);
+            both.and_then(|(earlier, later)| self.history.content.common_author(earlier, later))
+        };
         let before = self.history.undo(id, latest, &last)?;
         record.revision_before = last.revision_before;
         record.missing_since = if last.missing_since == 0 { at.time } else { last.missing_since };

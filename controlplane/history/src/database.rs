@@ -155,6 +155,11 @@ impl History {
         self.totals.read().namespaces.get(namespace).map_or(0, |usage| usage.begins)
     }
 
+    /// The time before which any namespace's changes were dropped; 0 if none were.
+    pub fn begins_in_all(&self) -> u64 {
+        self.totals.read().namespaces.values().map(|usage| usage.begins).max().unwrap_or(0)
+    }
+
     /// Removes everything, the extent first.
     pub fn clear(&self) -> Result<(), Error> {
         let _writer = self.writer.lock();

@@ -1,12 +1,11 @@
-//! Drops records that are past the retention, and trims the largest namespace when the history is
-//! over its budget.
+//! Drops records that are past the retention or beyond the budget.
 
 use prost::Message as _;
 
-use crate::database::{item_with_prefix, total_order};
-use crate::limits::{DROPPED_RECORDS_MAX, FOLDED_BYTES_MAX};
+use crate::database::{Cursor, item_with_prefix, total_order};
+use crate::limits::{DROPPED_RECORDS_MAX, FOLDED_BYTES_MAX, RECENT_MS};
 use crate::stored::{Indexed, Usage};
-use crate::{Error, History, ObjectId, Position, keys};
+use crate::{Error, History, ObjectId, Position, keys, next_to_trim};
 
 impl History {
     /// Drops the records that are older than the retention at the time `now`.
@@ -31,28 +30,55 @@ impl History {
         if self.totals.read().bytes <= budget {
             return Ok(());
         }
+        let now = self.totals.read().extent.as_ref().map_or(0, |extent| extent.time);
+        let namespaces: Vec<String> = self.totals.read().namespaces.keys().cloned().collect();
+        let mut shares =
+            namespaces.iter().map(|it| self.share(it)).collect::<Result<Vec<_>, _>>()?;
         loop {
-            let totals = self.totals.read();
-            let excess = totals.bytes.saturating_sub(budget - budget / 100);
-            let largest = totals.namespaces.iter().max_by_key(|(_, usage)| usage.bytes);
-            let Some((namespace, usage)) = largest.filter(|_| excess > 0) else { return Ok(()) };
-            // Not all from one: it may be hardly larger than the next.
-            let (namespace, bytes) = (namespace.clone(), excess.min(usage.bytes / 8 + 1));
-            drop(totals);
-            if !self.drop_oldest(&namespace, u64::MAX, bytes)? {
+            let excess = self.totals.read().bytes.saturating_sub(budget - budget / 100);
+            let Some(next) = next_to_trim(&shares, budget, now).filter(|_| excess > 0) else {
+                return Ok(());
+            };
+            let (namespace, (bytes, oldest)) = (&namespaces[next], shares[next]);
+            // Only a part, after which it may be another namespace's turn.
+            let horizon = oldest + now.saturating_sub(oldest) / 8 + 1;
+            let (horizon, bytes) = if oldest + RECENT_MS < now {
+                (horizon.min(now - RECENT_MS), excess)
+            } else {
+                (horizon, excess.min(bytes / 8 + 1))
+            };
+            if !self.drop_oldest(namespace, horizon, bytes)? {
                 return Err(Error::Damaged(format!("the size of {namespace:?} is wrong")));
             }
+            shares[next] = self.share(namespace)?;
         }
+    }
+
+    /// The bytes of a namespace's records, and the time of the oldest.
+    fn share(&self, namespace: &str) -> Result<(u64, u64), Error> {
+        let usage = self.totals.read().namespaces.get(namespace).copied().unwrap_or_default();
+        if usage.bytes == 0 {
+            return Ok((0, 0));
+        }
+        let cursor = self.oldest(namespace, usage.begins);
+        let first = item_with_prefix(&cursor, &keys::index(namespace))?;
+        let first = first.map(|(rest, _)| ObjectId::from_index(namespace, rest)).transpose()?;
+        Ok((usage.bytes, first.map_or(0, |(_, at)| at.time)))
+    }
+
+    /// A cursor at a namespace's oldest record, past the tombstones of those before `begins`.
+    fn oldest(&self, namespace: &str, begins: u64) -> Cursor<'_> {
+        let mut cursor = self.db.raw_iterator_opt(total_order());
+        let begins = Position { time: begins, revision: 0 };
+        cursor.seek([&keys::index(namespace)[..], &begins.bytes()].concat());
+        cursor
     }
 
     /// Drops about `bytes` of a namespace's records that are older than `horizon`; whether it had any.
     fn drop_oldest(&self, namespace: &str, horizon: u64, bytes: u64) -> Result<bool, Error> {
         let mut batch = self.batch();
         let prefix = keys::index(namespace);
-        let mut cursor = self.db.raw_iterator_opt(total_order());
-        // Past the tombstones of earlier rounds.
-        let begins = Position { time: batch.usage(namespace).begins, revision: 0 };
-        cursor.seek([&prefix[..], &begins.bytes()].concat());
+        let mut cursor = self.oldest(namespace, batch.usage(namespace).begins);
         let (mut dropped, mut folded) = (0, 0);
         for _ in 0..DROPPED_RECORDS_MAX {
             let Some((rest, value)) = item_with_prefix(&cursor, &prefix)? else { break };

@@ -5,6 +5,7 @@
 //! bytes here, and times are milliseconds since 1970. Every call may block on the disk.
 
 mod append;
+mod budget;
 mod changes;
 mod clock;
 mod compat;
@@ -23,6 +24,7 @@ mod stored;
 mod tests;
 
 pub use append::{Batch, Change};
+pub use budget::next_to_trim;
 pub use changes::{Changes, Found, Query};
 pub use database::{History, Settings, Summary};
 pub use dump::{IMPORT_FILE, dump_directory, exists, inspect};
@@ -41,6 +43,10 @@ pub trait Content: Send + Sync {
     fn is_plain(&self, id: &ObjectId, stored: &[u8]) -> bool;
     /// Whether two different states differ only by a heartbeat.
     fn is_heartbeat(&self, id: &ObjectId, before: &[u8], after: &[u8]) -> bool;
+    /// The author of a record that merges the changes of these two, if they are the same program.
+    fn common_author(&self, _earlier: &Author, _later: &Author) -> Option<Author> {
+        None
+    }
 }
 
 /// Why the history cannot be read or written.

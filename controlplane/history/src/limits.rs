@@ -13,6 +13,8 @@ pub const OBJECT_SHARE: u64 = 64;
 pub const OBJECT_BURST_BYTES_MIN: u64 = 16 << 10;
 /// Bursts that an object is granted during one retention period.
 pub const OBJECT_BURSTS: u64 = 4;
+/// For this many milliseconds, a record is dropped for the budget only after all older ones.
+pub const RECENT_MS: u64 = 86_400_000;
 /// Gaps that are remembered; older ones are merged.
 pub const GAPS_MAX: usize = 64;
 /// Records that one write drops.

@@ -202,6 +202,44 @@ fn a_busy_object_or_namespace_does_not_push_the_others_out() {
     assert_eq!(at(&history, "maps", 4)[&busy], "state 4");
 }
 
+/// Creates and deletes `count` objects of about 700 bytes, from `time` on.
+fn churn(history: &History, namespace: &str, count: u8, time: u64) {
+    for (index, time) in (0..count).zip((time..).step_by(2)) {
+        let map = id("maps", namespace, &index.to_string());
+        put(history, &map, time, Some(&long(index, "")));
+        put(history, &map, time + 1, None);
+    }
+}
+
+#[test]
+fn short_lived_namespaces_do_not_push_out_a_larger_and_newer_one() {
+    for pause in [100, DAY / 10] {
+        let directory = tempfile::tempdir().unwrap();
+        let history = open(directory.path(), Settings { budget: 100_000, ..ROOMY });
+        for run in 0..80 {
+            churn(&history, &format!("ci-{run}"), 3, 1 + run * pause);
+        }
+        churn(&history, "shop", 50, 81 * pause);
+        assert!(history.summary(0).unwrap().bytes <= 100_000);
+        assert_eq!(["shop", "ci-79"].map(|it| history.begins_in(it)), [0, 0], "{pause}");
+        assert!(history.begins_in("ci-0") > 0);
+    }
+}
+
+#[test]
+fn what_is_older_than_a_day_goes_first_and_a_small_share_of_today_stays() {
+    let directory = tempfile::tempdir().unwrap();
+    let history = open(directory.path(), Settings { budget: 100_000, ..ROOMY });
+    churn(&history, "old", 2, 1);
+    churn(&history, "quiet", 2, 2 * DAY);
+    for (namespace, time) in [("a", 1_000), ("b", 2_000), ("c", 3_000), ("d", 4_000)] {
+        churn(&history, namespace, 55, 2 * DAY + time);
+    }
+    assert_eq!(["old", "quiet", "d"].map(|it| history.begins_in(it)), [4, 0, 0]);
+    assert!(history.begins_in("a") > 0);
+    assert!(history.begins_in_all() >= history.begins_in("a"));
+}
+
 #[test]
 fn old_changes_expire_and_the_objects_stay() {
     let directory = tempfile::tempdir().unwrap();

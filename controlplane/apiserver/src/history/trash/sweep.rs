@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::future::try_join_all;
+use kijabi_history::limits::RECENT_MS;
+use kijabi_history::next_to_trim;
 
 use super::{Item, ItemMeta, SECRETS, Trash, VOLUMES};
 use crate::backend::storage::StoreError;
@@ -31,7 +33,7 @@ impl Trash {
             let (mut due, kept): (Vec<_>, _) =
                 items.into_iter().partition(|it| is_off || it.label.expires < now);
             if resource == SECRETS {
-                due.extend(over_budget(kept, self.budget().await?));
+                due.extend(over_budget(kept, self.budget().await?, now));
             }
             self.remove_all(&due).await?;
         }
@@ -48,8 +50,9 @@ impl Trash {
 }
 
 /// The greater, the sooner an item is dropped.
-fn expendability(label: &ItemMeta, has_newer_version: bool) -> [bool; 4] {
+fn expendability(label: &ItemMeta, has_newer_version: bool, now: u64) -> [bool; 5] {
     [
+        label.time < now.saturating_sub(RECENT_MS),
         label.superseded,
         label.bytes > LARGE_BYTES,
         label.overwritten,
@@ -57,26 +60,28 @@ fn expendability(label: &ItemMeta, has_newer_version: bool) -> [bool; 4] {
     ]
 }
 
-/// What to drop of `items`, which are oldest first. The namespace that has the most loses its most
-/// expendable, so that no tenant pushes out another's.
-fn over_budget(items: Vec<Item>, budget: u64) -> Vec<Item> {
+/// What to drop of `items`, which are oldest first. Namespaces take turns as in the history, and each
+/// loses its most expendable.
+fn over_budget(items: Vec<Item>, budget: u64, now: u64) -> Vec<Item> {
     let mut total: u64 = items.iter().map(|item| item.label.bytes).sum();
     let mut seen = HashSet::new();
-    let rank = |it: Item| (expendability(&it.label, !seen.insert(it.label.object())), it);
+    let rank = |it: Item| (expendability(&it.label, !seen.insert(it.label.object()), now), it);
     let mut ranked: Vec<_> = items.into_iter().rev().map(rank).collect();
     ranked.sort_by_key(|(rank, _)| *rank);
-    let mut namespaces = BTreeMap::<String, (u64, Vec<Item>)>::new();
+    let mut namespaces = BTreeMap::<String, Vec<Item>>::new();
     for (_, item) in ranked {
-        let (bytes, items) = namespaces.entry(item.label.namespace.clone()).or_default();
-        *bytes += item.label.bytes;
-        items.push(item);
+        namespaces.entry(item.label.namespace.clone()).or_default().push(item);
     }
+    let mut namespaces: Vec<_> = namespaces.into_values().collect();
+    let next_time = |items: &[Item]| items.last().map_or(0, |it| it.label.time);
+    let bytes = |items: &[Item]| items.iter().map(|it| it.label.bytes).sum::<u64>();
+    let mut shares: Vec<_> = namespaces.iter().map(|it| (bytes(it), next_time(it))).collect();
     let mut dropped = Vec::new();
     while total > budget
-        && let Some((bytes, items)) = namespaces.values_mut().max_by_key(|(bytes, _)| *bytes)
-        && let Some(item) = items.pop()
+        && let Some(next) = next_to_trim(&shares, budget, now)
+        && let Some(item) = namespaces[next].pop()
     {
-        *bytes -= item.label.bytes;
+        shares[next] = (shares[next].0 - item.label.bytes, next_time(&namespaces[next]));
         total -= item.label.bytes;
         dropped.push(item);
     }
@@ -94,7 +99,7 @@ mod tests {
             revision: Revision(0),
             sealed: Default::default(),
         };
-        over_budget(labels.iter().map(item).collect(), budget)
+        over_budget(labels.iter().map(item).collect(), budget, 0)
             .into_iter()
             .map(|it| it.label.name)
             .collect()
@@ -121,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_namespace_loses_its_oldest() {
+    fn a_namespace_with_most_of_the_budget_loses_its_oldest() {
         let quiet = ItemMeta { namespace: "quiet".into(), overwritten: true, ..deleted("db", 500) };
         assert_eq!(dropped(&[quiet, deleted("old", 600), deleted("new", 600)], 1_100), ["old"]);
     }
