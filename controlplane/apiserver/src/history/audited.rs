@@ -5,7 +5,7 @@ use super::routes::{
     CHANGES_PATH, DUMP_PATH, FAILURES_PATH, GROUP, HistoryRoutes, TRASH_PATH, permission,
     read_permission,
 };
-use super::trash::VOLUMES;
+use super::trash::{CLAIMS, VOLUMES};
 use crate::base::request::RequestInfo;
 use crate::base::user::User;
 
@@ -21,6 +21,9 @@ impl HistoryRoutes {
         Some(match (info.verb, info.path.as_str()) {
             ("get", FAILURES_PATH) => super::failures::log_permission(""),
             ("get", DUMP_PATH) => permission("list", "*", "*", "", ""),
+            ("get", TRASH_PATH) if !id.is_empty() && given("resource") == VOLUMES => {
+                permission("get", "", CLAIMS, namespace, "")
+            }
             ("get", TRASH_PATH) if !id.is_empty() => {
                 // Requests without credentials must not cause reads of the store.
                 let trash = self.recording.as_deref().and_then(|it| it.trash.get());

@@ -1,6 +1,6 @@
 //! The parameters that select changes by their author and operation.
 
-use kijabi_history::{Found, Operation};
+use kijabi_history::{Author, Found, Operation};
 
 use super::automatic::{is_automatic, is_manual};
 use super::origin::Origin;
@@ -34,7 +34,7 @@ impl ChangeFilter {
 
     pub(super) fn passes(&self, change: &Found) -> bool {
         let [status, events, automatic, programs, edits] = self.omitted;
-        let is_deletion = change.operation == Operation::Deleted;
+        let is_deletion = is_deletion(change);
         if events && change.id.resource == "events" {
             return false;
         }
@@ -45,8 +45,6 @@ impl ChangeFilter {
                 && (is_deletion || !edits);
         };
         let origin = Origin::of(author);
-        let is_deletion =
-            is_deletion || author.verb.starts_with("delete") || author.subresource == "eviction";
         let is_omitted = status && author.subresource == "status" && !is_deletion
             || automatic && is_automatic(author)
             || programs && !is_manual(author)
@@ -55,4 +53,10 @@ impl ChangeFilter {
             && ["", &author.user, origin.impersonator].contains(&self.user.as_str())
             && ["", origin.action].contains(&self.action.as_str())
     }
+}
+
+/// Whether a change removed its object, or asked for that.
+pub(super) fn is_deletion(change: &Found) -> bool {
+    let asks = |it: &Author| it.verb.starts_with("delete") || it.subresource == "eviction";
+    change.operation == Operation::Deleted || change.author.as_ref().is_some_and(asks)
 }

@@ -1,12 +1,13 @@
 //! Selects the objects and content that the history records, and encrypts them.
 
 use bytes::Bytes;
-use kijabi_history::{Content, Error, ObjectId, State};
+use kijabi_history::{Author, Content, Error, ObjectId, State};
 use kijabi_meta::catalogue::Catalogue;
 use kijabi_meta::kind::Kind;
 use serde_json::Value;
 use tokio::runtime::Handle;
 
+use super::origin::Origin;
 use crate::backend::storage::{Client, Revision, decode, split_key};
 use crate::base::status::ApiError;
 
@@ -88,6 +89,18 @@ impl Content for AsStored {
         id.resource == NODES
             && without_heartbeat(before)
                 .is_some_and(|before| Some(before) == without_heartbeat(after))
+    }
+
+    fn common_author(&self, earlier: &Author, later: &Author) -> Option<Author> {
+        // The merged change belongs to no single action.
+        let [earlier, later] = [earlier, later].map(|it| Author {
+            time: 0,
+            client: Origin { action: "", ..Origin::of(it) }.encode(),
+            ..it.clone()
+        });
+        let is_same = (&earlier.user, &earlier.client, &earlier.subresource)
+            == (&later.user, &later.client, &later.subresource);
+        is_same.then_some(later)
     }
 }
 

@@ -16,6 +16,7 @@ mod peers;
 mod recorder;
 mod relist;
 mod routes;
+mod state;
 pub(crate) mod trash;
 mod visibility;
 

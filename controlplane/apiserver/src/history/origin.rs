@@ -5,6 +5,19 @@
 
 use kijabi_history::Author;
 
+/// How the user agents of Argo CD, Flux, Terraform and similar tools begin, in lower case.
+const DEPLOYERS: [&str; 9] = [
+    "argocd",
+    "kustomize-controller",
+    "helm-controller",
+    "flux",
+    "fleet",
+    "kapp",
+    "hashicorp",
+    "terraform",
+    "pulumi",
+];
+
 pub(super) struct Origin<'a> {
     pub(super) program: &'a str,
     pub(super) action: &'a str,
@@ -27,4 +40,10 @@ impl<'a> Origin<'a> {
 pub(super) fn is_command(program: &str) -> bool {
     let name = program.split(['/', '.']).next().unwrap_or_default();
     name.starts_with("kubectl") || name.eq_ignore_ascii_case("helm")
+}
+
+/// Whether the program applies what people have declared elsewhere.
+pub(super) fn is_deployer(program: &str) -> bool {
+    let program = program.to_ascii_lowercase();
+    is_command(&program) || DEPLOYERS.iter().any(|start| program.starts_with(start))
 }

@@ -2,6 +2,7 @@
 //!
 //! Any authenticated user reaches them, so each object is authorized here.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::Write;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use super::change_filter::ChangeFilter;
 use super::content::{NAMESPACES, SECRETS, object_of, resource_of};
 use super::origin::Origin;
 use super::recorder::ERASED;
+use super::state::StateWrites;
 use super::visibility::{NEVER, Visibility};
 use super::{LOCAL, Reading, Recording, authors, erase, parse_time, text, turned_off};
 use crate::backend::registry::Registry;
@@ -178,7 +180,12 @@ impl HistoryRoutes {
         let (authorizer, reader, kinds) =
             (self.authorizer.clone(), user.clone(), catalogue.clone());
         let runtime = tokio::runtime::Handle::current();
-        let page = reading
+        let marks_state = info.query.flag("state");
+        let trimmed = match subject.namespace.as_str() {
+            "" => reading.history.begins_in_all(),
+            namespace => reading.history.begins_in(namespace),
+        };
+        let (page, state) = reading
             .with(move |history| {
                 // A failing authorizer shows nothing.
                 let may_list = |all: &ObjectId| {
@@ -192,22 +199,31 @@ impl HistoryRoutes {
                         || (subject.resource.is_empty() || subject.resource == id.resource)
                             && *listable.entry(all()).or_insert_with_key(may_list)
                 };
-                history
-                    .changes_where(&query, &mut is_wanted, &|change| change_filter.passes(change))
+                let state = RefCell::new(StateWrites::new(history, query.since));
+                let page = history.changes_where(&query, &mut is_wanted, &|change| {
+                    change_filter.passes(change)
+                        && (!marks_state || state.borrow_mut().admit(change))
+                })?;
+                Ok((page, state.into_inner().positions))
             })
             .await?;
         let visibility = Visibility::new(recording, &reading, &self.authorizer, user);
         let mut shown = self.visible_changes(visibility, user, page.found, is_named).await?;
         shown.retain(|(_, with_author)| *with_author || !asks_author);
         let items = tasks::blocking(move || {
-            let items =
-                shown.into_iter().map(|(found, with_author)| item(&catalogue, found, with_author));
+            let items = shown.into_iter().map(|(found, with_author)| {
+                let is_state = state.contains(&found.at);
+                item(&catalogue, found, with_author, is_state)
+            });
             items.collect::<Value>()
         });
         let mut answer = json!({"begins": text(begins), "gaps": gaps(&reading.summary.gaps)});
         answer["items"] = items.await.map_err(ApiError::internal)?;
         if let Some(Position { time, revision }) = page.next {
             answer["continue"] = format!("{time}-{revision}").into();
+        }
+        if trimmed > 0 {
+            answer["trimmed"] = text(trimmed).into();
         }
         if reading.is_local {
             answer["warning"] = LOCAL.into();
@@ -392,7 +408,7 @@ pub(super) fn resource_name(catalogue: &Catalogue, id: &ObjectId) -> String {
     }
 }
 
-fn item(catalogue: &Catalogue, found: Found, with_author: bool) -> Value {
+fn item(catalogue: &Catalogue, found: Found, with_author: bool, is_state: bool) -> Value {
     let (.., kind) = resource_of(catalogue, &found.id);
     let mut item = json!({
         "time": text(found.at.time),
@@ -411,6 +427,9 @@ fn item(catalogue: &Catalogue, found: Found, with_author: bool) -> Value {
     });
     if found.missing_since > 0 {
         item["missingSince"] = text(found.missing_since).into();
+    }
+    if is_state {
+        item["state"] = true.into();
     }
     if let Some(author) = found.author {
         if is_automatic(&author) {

@@ -145,7 +145,7 @@ fn end_of(
 }
 
 /// The newest change before `time` of which `holds` is true.
-fn newest(
+pub(super) fn newest(
     history: &History,
     query: Query,
     time: u64,

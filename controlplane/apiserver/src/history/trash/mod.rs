@@ -5,6 +5,7 @@
 //! encrypted as it was at rest and again with a key derived from the service account signing key.
 //! An item is written before its object goes, so no crash loses both.
 
+mod claim;
 mod routes;
 mod sweep;
 
@@ -29,6 +30,7 @@ use crate::base::limits::{TRASH_BYTES_DEFAULT, TRASH_BYTES_MIN, TRASH_SECONDS_DE
 use crate::base::status::ApiError;
 
 pub(super) const VOLUMES: &str = "persistentvolumes";
+pub(super) const CLAIMS: &str = "persistentvolumeclaims";
 /// Its value is a number of seconds. Without it the trash is off.
 const RETENTION_KEY: &str = "/registry/kijabi-trash/retention";
 /// Its value is a number of bytes.

@@ -6,7 +6,9 @@ use kijabi_common::clock;
 use kijabi_meta::well_known::{LOCAL_PATH, NODE_LABEL};
 use serde_json::{Value, json};
 
-use super::{BUDGET_KEY, Item, ItemMeta, RETENTION_KEY, SECRETS, Trash, VOLUMES, field};
+use super::{
+    BUDGET_KEY, CLAIMS, Item, ItemMeta, RETENTION_KEY, SECRETS, Trash, VOLUMES, claim, field,
+};
 use crate::backend::objects::{ObjectAt, Objects as _};
 use crate::backend::storage::Key;
 use crate::base::exchange::Warnings;
@@ -16,8 +18,6 @@ use crate::base::status::ApiError;
 use crate::base::user::{NODE_PREFIX, NODES, User};
 use crate::history::routes::{GROUP, HistoryRoutes, permission};
 use crate::history::text;
-
-const CLAIMS: &str = "persistentvolumeclaims";
 
 struct Call<'a> {
     routes: &'a HistoryRoutes,
@@ -46,6 +46,9 @@ impl HistoryRoutes {
         }
         let items = match (info.verb, call.given("id")) {
             ("get", "") => call.selected(false).await?,
+            ("get", _) if call.given("resource") == VOLUMES => {
+                return Ok(claim::of(&trash.open(&call.named(VOLUMES).await?).await?));
+            }
             ("get", _) => return trash.open(&call.named(SECRETS).await?).await,
             ("post", "") => return call.keep_volume().await,
             ("post", _) => return call.restore_volume().await,
@@ -212,6 +215,7 @@ impl Call<'_> {
             bytes: self.given("bytes").parse().unwrap_or(0),
             ..ItemMeta::default()
         };
+        let volume = claim::added_to(volume, self.routes.recording.as_deref()).await;
         Ok(self.trash.keep(label, &volume).await?.as_ref().map(shown).into())
     }
 

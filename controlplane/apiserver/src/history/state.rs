@@ -1,0 +1,101 @@
+//! Tells what a running program wrote for itself, such as a leader lock, from what was deployed.
+//!
+//! `undo` leaves such state alone: an old lock hands a database to its stale primary. A doubt
+//! therefore counts as state. The server decides, because few users may see authors.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+
+use kijabi_history::{Author, Found, History, ObjectId, Operation, Past, Position, Query};
+
+use super::automatic::is_automatic;
+use super::change_filter::is_deletion;
+use super::content::{SECRETS, object_of};
+use super::origin::{Origin, is_deployer};
+use super::visibility::newest;
+use crate::base::user::SERVICE_ACCOUNT_PREFIX;
+
+const PODS: &str = "pods";
+const WORKLOADS: [&str; 4] = ["deployments", "statefulsets", "daemonsets", "cronjobs"];
+
+/// The writes of state on one page of changes.
+pub(super) struct StateWrites<'a> {
+    history: &'a History,
+    /// Where the query begins.
+    since: u64,
+    /// By user name: whether a pod ran under the account at its newest change.
+    has_pod: HashMap<String, bool>,
+    /// The user who created an object, if that is known.
+    creators: HashMap<ObjectId, Option<String>>,
+    updated: HashSet<ObjectId>,
+    pub(super) positions: BTreeSet<Position>,
+}
+
+impl<'a> StateWrites<'a> {
+    pub(super) fn new(history: &'a History, since: u64) -> Self {
+        let (has_pod, creators, updated, positions) = Default::default();
+        Self { history, since, has_pod, creators, updated, positions }
+    }
+
+    /// Takes changes newest first, and returns whether to list one. Of an object's updates of state
+    /// only the newest is listed, because a lock is renewed every few seconds.
+    pub(super) fn admit(&mut self, change: &Found) -> bool {
+        if !self.is_state(change) {
+            return true;
+        }
+        let is_renewal = change.operation == Operation::Updated
+            && !is_deletion(change)
+            && change.id.resource != SECRETS
+            && !(1..self.since).contains(&change.missing_since);
+        let is_listed = !is_renewal || self.updated.insert(change.id.clone());
+        self.positions.extend(is_listed.then_some(change.at));
+        is_listed
+    }
+
+    fn is_state(&mut self, change: &Found) -> bool {
+        let (history, Found { id, at, operation, .. }) = (self.history, change);
+        let Some(author) = &change.author else { return false };
+        let Some(account) = own_account(author, &id.namespace) else { return false };
+        // Sidecars label their pod as the primary with kubectl.
+        let edits_pod =
+            id.resource == PODS && *operation == Operation::Updated && !is_deletion(change);
+        if *operation == Operation::Erased || is_deployer(Origin::of(author).program) && !edits_pod
+        {
+            return false;
+        }
+        // To change another's workload or to delete another's object is to deploy or to prune.
+        let is_workload = WORKLOADS.contains(&id.resource.as_str());
+        if is_workload || is_deletion(change) && id.resource != PODS {
+            let creator = self.creators.entry(id.clone());
+            let creator = creator.or_insert_with(|| creator_of(history, change));
+            if creator.as_ref().map_or(is_workload, |it| *it != author.user) {
+                return false;
+            }
+        }
+        let has_pod = self.has_pod.entry(author.user.clone());
+        *has_pod.or_insert_with(|| had_pod(history, &id.namespace, account, at.time))
+    }
+}
+
+/// The name of the author's service account, if it is in `namespace` and acted by itself.
+fn own_account<'a>(author: &'a Author, namespace: &str) -> Option<&'a str> {
+    let (home, name) = author.user.strip_prefix(SERVICE_ACCOUNT_PREFIX)?.split_once(':')?;
+    let Origin { program, impersonator, .. } = Origin::of(author);
+    let is_own = home == namespace && impersonator.is_empty() && !program.starts_with("kijabi/");
+    (is_own && !is_automatic(author)).then_some(name)
+}
+
+fn creator_of(history: &History, change: &Found) -> Option<String> {
+    let query = Query { object: Some(change.id.clone()), ..Query::default() };
+    let is_creation = |it: &Found| it.operation == Operation::Created;
+    Some(newest(history, query, change.at.time + 1, &is_creation).ok()??.author?.user)
+}
+
+/// Whether a pod had the account just before `time`. A pipeline's account has none.
+fn had_pod(history: &History, namespace: &str, account: &str, time: u64) -> bool {
+    let mut found = false;
+    let mut visit = |Past { id, state, .. }: Past| {
+        found = object_of(&id, &state).is_none_or(|it| it["spec"]["serviceAccountName"] == account);
+        !found
+    };
+    history.visit_at(&[PODS, namespace], None, time.saturating_sub(1), &mut visit).is_err() || found
+}
