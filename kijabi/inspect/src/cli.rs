@@ -246,6 +246,9 @@ pub struct Undo {
     /// Go on even if a Secret that the restored objects need is gone.
     #[arg(long)]
     pub(crate) allow_missing_secrets: bool,
+    /// With --to, also take back what running programs wrote for themselves, such as leader locks.
+    #[arg(long, requires = "to")]
+    pub(crate) include_state: bool,
     /// How long to wait for restored workloads to be ready before exiting with 3; 0 skips the check.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = kijabi_common::duration::parse)]
     pub(crate) wait: std::time::Duration,

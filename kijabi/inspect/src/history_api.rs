@@ -140,6 +140,9 @@ pub(crate) struct Change {
     /// `undo`, `program` or empty. Servers of earlier releases do not send it.
     #[serde(default, skip_serializing)]
     actor: String,
+    /// Whether a running program wrote it for itself. Set only for a filter that `marks_state`.
+    #[serde(default, skip_serializing)]
+    pub(crate) state: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) before: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -228,9 +231,8 @@ impl Change {
 
     pub(crate) fn gap(&self) -> Option<String> {
         let since = times::show(self.missing_since?);
-        Some(format!(
-            "gap: this is the sum of all changes since {since}; their authors are unknown"
-        ))
+        let authors = if self.user.is_empty() { "; their authors are unknown" } else { "" };
+        Some(format!("gap: this is the sum of all changes since {since}{authors}"))
     }
 }
 
@@ -245,6 +247,8 @@ pub(crate) struct Filter {
     pub(crate) without_objects: bool,
     /// What the server may leave out, separated by commas. Those of earlier releases ignore the rest.
     pub(crate) omit: String,
+    /// Whether the server marks programs' state, and leaves out most of its updates.
+    pub(crate) marks_state: bool,
     pub(crate) user: String,
     pub(crate) is_mine: bool,
     pub(crate) action: String,
@@ -312,6 +316,7 @@ impl<'a> Changes<'a> {
             let Filter { omit, user, action, is_mine, .. } = &self.filter;
             parameters.extend([("omit", omit.as_str()), ("user", user), ("action", action)]);
             parameters.push(("mine", if *is_mine { "true" } else { "" }));
+            parameters.push(("state", if self.filter.marks_state { "true" } else { "" }));
             let page: Page =
                 self.session.read(&with_query("/history/changes", &parameters)).await?;
             self.budget = self.budget.saturating_sub(limits::CHANGES_PAGE);
@@ -357,7 +362,8 @@ pub(crate) async fn before_run(
     time: Timestamp,
 ) -> Option<Timestamp> {
     let all = Filter { without_objects: true, ..Filter::within(namespace) };
-    let later = all.clone().after(time).omitting("status,events,automatic");
+    let later = Filter { marks_state: true, ..all.clone() };
+    let later = later.after(time).omitting("status,events,automatic");
     let is_run = |it: &Change| {
         ["kubectl", "helm/"].iter().any(|name| it.client.to_lowercase().starts_with(name))
     };

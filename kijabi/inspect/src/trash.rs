@@ -33,6 +33,11 @@ impl Item {
     pub(crate) fn path(&self) -> String {
         with_query(PATH, &[("namespace", &self.namespace), ("id", &self.id)])
     }
+
+    /// The path of a volume's claim.
+    pub(crate) fn claim_path(&self) -> String {
+        with_query(PATH, &[("namespace", &self.namespace), ("id", &self.id), ("resource", VOLUMES)])
+    }
 }
 
 #[derive(Default, Deserialize, Serialize)]

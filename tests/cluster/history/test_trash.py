@@ -12,7 +12,7 @@ from harness.objects import named
 from harness.pods import condition
 from harness.private_node import NAME, empty_machine
 from harness.servers import stop
-from harness.storage import mounting, sized_claim
+from harness.storage import claim, mounting, persistent_volume, sized_claim
 from harness.workloads import wait_pods
 
 from .test_api import TOKENS, grant, refused, rule
@@ -169,6 +169,18 @@ def test_superseded_records_give_way_to_the_budget_before_a_password(servers, tm
     assert [it["name"] for it in kept(api)] == ["db", "r0", "r2", "r3"]
 
 
+def test_older_secrets_give_way_to_those_of_a_larger_namespace(servers):
+    api = servers.apiserver(f"--history-dir={servers.directory}/history")
+    large = base64.b64encode(b"x" * 500_000).decode()
+    for name, count in [*((f"ci-{run}", 1) for run in range(5)), ("shop", 2)]:
+        api.namespaces.create(named(name))
+        for index in range(count):
+            discard(api.within(name), f"s{index}", large)
+    api.request("PUT", "/history/trash", params={"budgetBytes": 4 << 20})
+    left = [it["namespace"] for it in api.get("/history/trash")["items"]]
+    assert left == ["ci-1", "ci-2", "ci-3", "ci-4", "shop", "shop"]
+
+
 @pytest.mark.long
 def test_a_namespace_that_floods_the_trash_loses_only_its_own(servers):
     quiet = servers.apiserver(f"--history-dir={servers.directory}/history").within("default")
@@ -178,6 +190,36 @@ def test_a_namespace_that_floods_the_trash_loses_only_its_own(servers):
         discard(loud, f"s{index}", base64.b64encode(os.urandom(1_000_000)).decode())
     eventually(lambda: sum(it["bytes"] for it in kept(loud)) < 38 << 20)
     assert kept(loud)[-1]["name"] == "s31" and len(kept(quiet)) == 1
+
+
+@pytest.mark.parametrize("is_recorded", [True, False])
+def test_a_trashed_volume_keeps_its_claim(servers, tmp_path, is_recorded):
+    api = servers.apiserver(f"--history-dir={servers.directory}/history").within("default")
+    sh, claims = Shell(api.kubeconfig, tmp_path), api.persistentvolumeclaims
+    api.get("/history")
+    wanted = claim("data", volumeName="pvc-1", storageClassName="local-path")
+    wanted["metadata"]["labels"] = {"app": "db"}
+    holder = {"namespace": "default", "name": "data", "uid": claims.create(wanted)["metadata"]["uid"]}
+    volume = persistent_volume(
+        "pvc-1", hostPath={"path": "/a"}, storageClassName="local-path", claimRef=holder
+    )
+    volume["metadata"]["labels"] = {"kijabi/node": "a"}
+    api.persistentvolumes.create(volume)
+    # The steps of the controllers and of the node.
+    claims.delete("data")
+    claims.patch("data", {"metadata": {"finalizers": None}})
+    api.persistentvolumes.delete("pvc-1")
+    if not is_recorded:
+        sh("kijabi history pvc/data --erase -y")
+    api.request("POST", "/history/trash", params={"node": "a", "name": "pvc-1"})
+    api.persistentvolumes.patch("pvc-1", {"metadata": {"finalizers": None}})
+    sh("kijabi history pvc/data --erase -y")
+
+    has(sh("kijabi undo pvc/data -y"), "as the trash keeps it", "pvc-1 taken from the trash")
+    back = claims.get("data")
+    assert back["metadata"].get("labels") == ({"app": "db"} if is_recorded else None)
+    assert (back["spec"]["volumeName"], back["spec"]["storageClassName"]) == ("pvc-1", "local-path")
+    assert api.persistentvolumes.get("pvc-1")["spec"]["claimRef"]["uid"] == back["metadata"]["uid"]
 
 
 def test_a_volume_comes_back_and_is_never_replaced_by_an_empty_one_unasked(api, sh):

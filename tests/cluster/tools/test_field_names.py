@@ -14,7 +14,7 @@ OTHER_FILES = re.compile(
 # Keys of maps, and fields of configuration files, metrics and the program's own documents.
 OTHER_NAMES = (
     "cpu kubernetes matchContains matchScopes memory owners password pretty serverRelativeURL windowSeconds"
-    " account before last now recovered release unreached"
+    " account before last now recovered release trimmed unreached"
     # A CustomResourceDefinition as Kubernetes stores it, in v1beta1.
     " validation webhookClientConfig"
 )

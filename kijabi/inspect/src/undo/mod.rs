@@ -86,8 +86,11 @@ async fn undo(session: &Session, args: &Undo, report: &mut Report) -> anyhow::Re
     };
     resume_command.extend(args.allow_empty_volumes.then_some(" --allow-empty-volumes"));
     resume_command.extend(args.allow_missing_secrets.then_some(" --allow-missing-secrets"));
+    resume_command.extend(args.include_state.then_some(" --include-state"));
     let is_confirmed = args.yes && !args.dry_run;
     resume_command.extend(is_confirmed.then_some(" --yes"));
-    let request = Request { catalog, extent, subject, resume_command, is_confirmed };
+    let includes_state = args.include_state;
+    let request =
+        Request { catalog, extent, subject, resume_command, is_confirmed, includes_state };
     executor::converge(session, args, request, report).await
 }

@@ -78,9 +78,12 @@ impl Report {
         let known = self.said.len();
         self.said.extend(plan.notes.iter().chain([&plan.summary]).cloned());
         self.said.extend(plan.steps().into_iter().filter_map(|step| {
-            let content = match step {
+            let content: Value = match step {
                 Step::Write(it) if it.current.iter().all(|now| differs(now, &it.earlier)) => {
-                    json!([it.current.as_ref().map(desired_state), desired_state(&it.earlier)])
+                    // Only what it changes: a program may keep writing to the rest.
+                    let now = it.current.as_ref().map(desired_state).unwrap_or_default();
+                    let changed = diff::values([&now, &desired_state(&it.earlier)]);
+                    changed.iter().map(|(field, sides)| json!([**field, sides])).collect()
                 }
                 Step::Write(_) => return None,
                 Step::Remove(it) => desired_state(&it.1),
@@ -92,7 +95,8 @@ impl Report {
     }
 
     pub(super) fn show(&mut self, plan: &Plan) -> anyhow::Result<()> {
-        let notes: Vec<_> = plan.notes.iter().map(|it| self.with_connection_flags(it)).collect();
+        let notes = plan.notes.iter().cloned().chain(plan.state_note());
+        let notes: Vec<_> = notes.map(|it| self.with_connection_flags(&it)).collect();
         if self.items.is_some() {
             self.summary.clone_from(&plan.summary);
             self.notes.extend(notes);

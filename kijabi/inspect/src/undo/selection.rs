@@ -217,7 +217,7 @@ async fn newest(
     let change = last.context("found no action to undo; `kijabi history` shows their IDs")?;
     ensure!(
         !change.action_id.is_empty(),
-        "the last change was recorded by an earlier release, without its action: name an object"
+        "the last change was recorded without its action: name an object"
     );
     let (id, all) = (&change.action_id, changes(session, &change.action_id).await?);
     // Without confirmation, a pod's deletion must not lead to undoing its installation or last

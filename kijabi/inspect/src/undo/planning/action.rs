@@ -1,6 +1,6 @@
 //! Plans the undo of an action: all the writes of one command.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use anyhow::Context as _;
 use serde_json::Value;
@@ -9,7 +9,7 @@ use super::earlier::Earlier;
 use super::plan::{ADMISSION, Plan, RBAC, names};
 use super::volumes::{RETENTION, mounts};
 use super::{Planner, secrets};
-use crate::history_api::{Change, Extent, Filter, Operation};
+use crate::history_api::{Change, Extent, Operation};
 use crate::objects::{self, is_terminating, meta};
 use crate::resources::{CLAIMS, Target, VOLUMES};
 use crate::session::core_path;
@@ -44,6 +44,7 @@ impl Planner<'_> {
             );
         }
         self.plan.notes.extend(extent.warnings(start.time));
+        self.check_whole(changes)?;
         let mut lasts: HashMap<_, _> = changes.iter().map(|it| (it.key(), it)).collect();
         for first in changes {
             let Some(last) = lasts.remove(&first.key()) else { continue };
@@ -53,6 +54,22 @@ impl Planner<'_> {
         }
 
         self.finish()
+    }
+
+    /// Reports if the history may have dropped the first changes of the action.
+    fn check_whole(&mut self, changes: &[Change]) -> anyhow::Result<()> {
+        // An ID begins with the second of the action's start.
+        let start = self.action.get(..8).and_then(|it| i64::from_str_radix(it, 16).ok());
+        let Some(start) = start else { return Ok(()) };
+        let namespaces: BTreeSet<_> = changes.iter().map(|it| it.namespace.as_str()).collect();
+        for name in namespaces.into_iter().filter(|it| !it.is_empty()) {
+            if self.view.trimmed_until(name)?.is_some_and(|it| it.as_second() >= start) {
+                self.plan.unresolved(format!(
+                    "the history may have dropped a part of this action in namespace {name}; compare with a backup"
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Plans for one object, given the action's first and last change of it.
@@ -151,6 +168,7 @@ impl Planner<'_> {
             }) {
                 self.plan.advise(target, "is still being deleted, and its finalizers will run; to keep it, which may run it again");
             }
+        } else if went && self.leave_interrupted(target, object)? {
         } else if !is_deleted
             && current.as_ref().zip(edited.as_ref()).is_none_or(|(now, then)| {
                 is_terminating(now) || meta(now, "uid") != meta(then, "uid")
@@ -193,9 +211,8 @@ impl Planner<'_> {
         let path = core_path(&secret.namespace, CLAIMS, "");
         let [then, now] = [self.view.at(self.time), self.view].map(|it| it.list(&path));
         let old: Vec<_> = then.unwrap_or_default().iter().map(|it| meta(it, "name")).collect();
-        let filter = Filter::within(&secret.namespace).after(self.time);
         for claim in now.ok()?.iter().map(|it| meta(it, "name")).filter(|it| !old.contains(it)) {
-            let later = self.view.history(filter.clone().omitting("status,events,automatic"));
+            let later = self.view.history(self.written_in(&secret.namespace));
             let mut written = later.ok()?.changes.iter().flat_map(|it| &it.after);
             if written.any(|it| mounts(it, claim) && names(it, secret)) {
                 return Some(claim.into());
@@ -210,9 +227,7 @@ impl Planner<'_> {
             return None;
         }
         let needs = |object: &Value| why::requires(object, target);
-        let filter = Filter::within(&target.namespace).after(self.time);
-        let later =
-            self.view.history(filter.omitting("status,events,automatic")).ok()?.changes.iter();
+        let later = self.view.history(self.written_in(&target.namespace)).ok()?.changes.iter();
         later
             .filter(|it| it.action_id != self.action && !it.is_undo())
             .filter(|it| {

@@ -10,13 +10,13 @@ use super::Planner;
 use super::dependents::Owner;
 use super::earlier::Earlier;
 use super::ownership::Uids;
-use super::plan::{is_custom, is_left_out};
+use super::plan::is_left_out;
 use super::{schemas, secrets};
 use crate::desired::{self, begins_deletion};
 use crate::history_api::{Change, Filter, Operation};
 use crate::objects::{self, meta};
 use crate::resources::{CLAIMS, Resource, Target};
-use crate::session::code_of;
+use crate::session::{code_of, core_path};
 
 /// Whether its controller is among the restored `owners`, but could not recreate its state.
 pub(super) fn is_state_of(object: &Value, owners: &Uids) -> bool {
@@ -43,14 +43,20 @@ impl Planner<'_> {
     }
 
     /// Adds the objects that a namespace had and lacks now, except for claims.
-    pub(super) fn contents(&mut self, name: &str, time: Timestamp) -> anyhow::Result<()> {
-        let (mut found, mut unread) = (Vec::new(), Vec::new());
+    pub(super) fn contents(
+        &mut self,
+        name: &str,
+        time: Timestamp,
+        is_deleted: bool,
+    ) -> anyhow::Result<()> {
+        let (mut found, mut unread, mut is_forbidden) = (Vec::new(), Vec::new(), false);
         for resource in self.catalog.in_namespaces() {
             if [CLAIMS, "secrets"].contains(&&*resource.id()) || is_left_out(&resource.id()) {
                 continue;
             }
             match self.view.at(time).objects(resource, name) {
                 Err(it) if matches!(code_of(&it), Some(400 | 403..=405)) => {
+                    is_forbidden |= code_of(&it) == Some(403);
                     unread.push(resource.id());
                 }
                 all => found.extend(all?.into_iter().filter(|it| !objects::is_terminating(&it.1))),
@@ -64,12 +70,26 @@ impl Planner<'_> {
         found.retain(|(it, _)| !(it.is("endpoints") && selecting.contains(&it.name)));
         self.all_missing(found)?;
         let note = format!("left out, as their past cannot be read: {}", unread.join(", "));
-        self.plan.notes.extend((!unread.is_empty()).then_some(note));
+        if self.is_dropped(name, time) {
+            self.plan.unresolved(format!(
+                "the history has dropped the objects of namespace/{name}; take them from a backup or their manifests"
+            ));
+        } else if is_forbidden && is_deleted {
+            self.plan.unresolved(format!("{note}; an administrator must repeat this undo"));
+        } else if !unread.is_empty() {
+            self.plan.leave(note);
+        }
         let filter = Filter { without_objects: true, ..Filter::within(name).after(time) };
         for change in &self.view.history(filter.omitting("edits,events"))?.changes {
             self.target_of(change);
         }
         self.secrets_of(name, time)
+    }
+
+    /// Whether the history of a namespace begins after `time`.
+    fn is_dropped(&self, namespace: &str, time: Timestamp) -> bool {
+        let services = self.view.at(time).list(&core_path(namespace, "services", ""));
+        services.is_err_and(|it| code_of(&it) == Some(400))
     }
 
     /// Restores the missing objects, unless a controller recreates them or they would run again.
@@ -80,6 +100,7 @@ impl Planner<'_> {
             if desired::is_generated(&object) && (target.is("pods") || !was_released) {
                 self.plan.expect_ready(&target, &object);
                 controlled.push((target, object));
+            } else if self.stays_deleted(&target, &object)? {
             } else if !self.has_finished(&target, &object)? {
                 found.push((target, object));
             } else if was_released && self.view.is_missing(&target.path()) {
@@ -97,25 +118,6 @@ impl Planner<'_> {
         found.into_iter().try_for_each(|(target, object)| self.missing(target, object))
     }
 
-    /// Whether it had ended, or is a task that completed in the time that it had left. A custom resource
-    /// that an undo has released does not count: it comes back with its status.
-    pub(super) fn has_finished(&self, target: &Target, object: &Value) -> anyhow::Result<bool> {
-        let is_pod = target.is("pods");
-        if desired::has_ended(object) || !is_pod && !target.is("jobs.batch") {
-            return Ok(desired::has_ended(object)
-                && !(is_custom(target) && self.was_released(target, object)?));
-        }
-        // A pod may also succeed because it is stopped.
-        let is_it = |it: &Value| {
-            meta(it, "uid") == meta(object, "uid") && !(is_pod && objects::is_terminating(it))
-        };
-        let deletions = Filter::of(target).omitting("edits");
-        let last = self.view.last(deletions, |it| it.before.as_ref().is_some_and(is_it))?;
-        let status = &last.and_then(|it| it.before.as_ref()).unwrap_or(object)["status"];
-        let has = |condition| objects::condition(status, condition, "True").is_some();
-        Ok(has("Complete") || has("SuccessCriteriaMet") || status["phase"] == "Succeeded")
-    }
-
     fn secrets_of(&mut self, namespace: &str, time: Timestamp) -> anyhow::Result<()> {
         let resource = self.catalog.named("secrets")?;
         let filter = Filter::of(&resource.target(namespace, "")).after(time);
@@ -123,6 +125,10 @@ impl Planner<'_> {
             Err(error) if code_of(&error) == Some(403) => {
                 self.plan.unresolved("Secrets are left out: you may not list them".to_owned());
                 return Ok(());
+            }
+            Ok(found) if found.has_more => {
+                self.plan.unresolved("Secrets may be missing: they have too many changes".into());
+                &found.changes
             }
             found => &found?.changes,
         };
@@ -132,7 +138,8 @@ impl Planner<'_> {
             changes.iter().filter(|it| seen.insert(&it.name) && it.operation != Operation::Created)
         {
             let target = resource.target(namespace, &change.name);
-            if let Some(secret) = self.secret(&target, change.revision())? {
+            if self.stays_deleted(&target, &Value::Null)? {
+            } else if let Some(secret) = self.secret(&target, change.revision())? {
                 self.missing(target, secret)?;
             } else if self.view.is_missing(&target.path()) {
                 lost.push(target);
@@ -186,6 +193,9 @@ impl Planner<'_> {
         }
         if found.has_more {
             self.plan.unresolved("there are too many changes to find all its objects: use `undo namespace/NAME --to`".into());
+        }
+        if self.view.trimmed_until("")? > Some(definition.time) {
+            self.plan.unresolved(format!("some {} may be missing: the history has dropped changes since then; compare with a backup", resource.plural));
         }
         let mut all = Vec::new();
         for ((namespace, name), earlier) in then {

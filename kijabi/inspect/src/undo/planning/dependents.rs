@@ -136,7 +136,13 @@ impl<'a> Planner<'a> {
         let deletions = self.deletions(namespace, first.time, shifted(last, COLLECTION_TIME))?;
         let mut gone: Uids = owners.iter().map(|it| meta(&it.object, "uid").into()).collect();
         let mut open: Vec<_> = deletions.iter().filter(|it| begins_deletion(it)).collect();
-        open.retain(|it| !self.whole_namespaces.contains(&it.namespace));
+        for change in open.extract_if(.., |it| self.whole_namespaces.contains(&it.namespace)) {
+            if change.before.is_none() && change.resource != "secrets" {
+                let object = change.object();
+                self.plan
+                    .unresolved(format!("{object} cannot be restored: its past cannot be read"));
+            }
+        }
         loop {
             let found: Vec<_> = open.extract_if(.., |it| self.was_owned(it, &gone)).collect();
             if found.is_empty() {

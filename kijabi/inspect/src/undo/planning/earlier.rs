@@ -13,7 +13,7 @@ use super::{secrets, volumes};
 use crate::desired::{begins_deletion, desired_state, is_users_edit};
 use crate::history_api::{Change, Extent, Filter, Operation};
 use crate::objects::{self, meta};
-use crate::resources::Target;
+use crate::resources::{CLAIMS, Target, VOLUMES};
 use crate::{limits, times};
 
 #[derive(Clone)]
@@ -79,6 +79,36 @@ impl Planner<'_> {
             object: change.before.context("the history has no earlier state of it")?,
             edited: change.after.filter(|_| !is_deletion),
         })
+    }
+
+    /// A claim that the history has lost, as the trash keeps it with its volume.
+    pub(super) fn before_trash(&mut self, target: &Target) -> anyhow::Result<Option<Earlier>> {
+        if !target.is(CLAIMS) {
+            return Ok(None);
+        }
+        let mut found = self.trashed_claims(&target.namespace, self.to)?;
+        found.retain(|it| meta(&it.object, "name") == target.name);
+        self.plan.summary = format!("{target} as the trash keeps it");
+        Ok(if self.to.is_some() { found.into_iter().next() } else { found.pop() })
+    }
+
+    /// The claims of a namespace's trashed volumes, oldest first; with a time, those that existed then.
+    pub(super) fn trashed_claims(
+        &self,
+        namespace: &str,
+        time: Option<Timestamp>,
+    ) -> anyhow::Result<Vec<Earlier>> {
+        let trash = self.view.trash(&[("resource", VOLUMES), ("namespace", namespace)], 0)?;
+        let mut found = Vec::new();
+        for item in trash.items.iter().filter(|it| Some(it.time) > time) {
+            let Ok(Some(object)) = self.view.find(&item.claim_path()) else { continue };
+            let created = objects::time(&object["metadata"]["creationTimestamp"]);
+            if time.is_none() || created <= time {
+                let time = time.unwrap_or_else(|| times::shifted(item.time, -1));
+                found.push(Earlier { time, object, edited: None });
+            }
+        }
+        Ok(found)
     }
 
     /// The desired state for `current`.

@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::history_api::{Change, Filter};
 use crate::resources::{Resource, Target};
 use crate::session::{ApiError, code_of, with_query};
-use crate::{limits, trash};
+use crate::{limits, objects, trash};
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Read {
@@ -149,6 +149,12 @@ impl<'a> View<'a> {
         holds: impl Fn(&Change) -> bool,
     ) -> anyhow::Result<Option<&'a Change>> {
         self.last(Filter::of(target).omitting("status"), holds)
+    }
+
+    /// Until when the budget has cost a namespace changes; for an empty name, any namespace.
+    pub(super) fn trimmed_until(self, namespace: &str) -> anyhow::Result<Option<Timestamp>> {
+        let path = with_query("/history/changes", &[("namespace", namespace), ("limit", "1")]);
+        Ok(objects::time(&self.get(&path)?["trimmed"]))
     }
 
     /// A server without the trash API counts as having it disabled.

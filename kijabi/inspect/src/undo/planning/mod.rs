@@ -13,14 +13,16 @@ pub(super) mod ownership;
 pub(super) mod plan;
 mod revert;
 mod rewind;
+mod runs;
 mod schemas;
 mod secrets;
 mod side_effects;
+mod state;
 pub(super) mod steps;
 pub(super) mod survivors;
 pub(super) mod volumes;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{bail, ensure};
 use jiff::Timestamp;
@@ -55,16 +57,19 @@ pub(super) struct Request {
     /// The command that resumes this undo, regardless of later changes.
     pub(super) resume_command: String,
     pub(super) is_confirmed: bool,
+    /// Whether programs' own state goes back, too.
+    pub(super) includes_state: bool,
 }
 
 pub(super) fn plan(view: View<'_>, request: &Request) -> anyhow::Result<Plan> {
-    let Request { catalog, extent, subject, resume_command, is_confirmed } = request;
+    let Request { catalog, extent, subject, resume_command, is_confirmed, includes_state } =
+        request;
     let trash = view.trash(&[("resource", "secrets")], 0)?;
     let is_of_object = matches!(subject, Subject::Object(..));
     view.barrier()?;
     let rewinds = matches!(subject, Subject::Namespace(..));
     let (action, owners, whole_namespaces, undone, trash_revision) = Default::default();
-    let planner = Planner {
+    let mut planner = Planner {
         view,
         catalog,
         plan: Plan {
@@ -83,7 +88,16 @@ pub(super) fn plan(view: View<'_>, request: &Request) -> anyhow::Result<Plan> {
         whole_namespaces,
         undone,
         trash_revision,
+        includes_state: *includes_state,
+        stateful: BTreeMap::new(),
+        discarded: BTreeSet::new(),
     };
+    // Only the state of one object at a given time does not depend on the newest changes.
+    if !matches!(subject, Subject::Object(target, Some(_)) if !target.is("namespaces"))
+        && let Some(stop) = extent.stop()
+    {
+        planner.plan.unresolved(format!("later changes are not undone, because {stop}"));
+    }
     match subject {
         Subject::Object(target, to) => planner.of_object(extent, target, *to),
         Subject::Namespace(target, to) => {
@@ -127,6 +141,11 @@ struct Planner<'a> {
     undone: BTreeSet<[String; 3]>,
     /// The newest write of a Secret that the plan's listing of the trash is known to include.
     trash_revision: i64,
+    includes_state: bool,
+    /// The changes, oldest first, of each object that a running program wrote to for itself.
+    stateful: BTreeMap<[String; 3], Vec<&'a Change>>,
+    /// The UIDs of the objects that those programs deleted.
+    discarded: BTreeSet<String>,
 }
 
 impl Planner<'_> {
@@ -142,6 +161,7 @@ impl Planner<'_> {
             Some(time) => self.version_at(target, time),
             None => self.before_last_change(target, extent),
         };
+        let earlier = earlier.or_else(|error| self.before_trash(target)?.ok_or(error));
         if let Some(current) = current.as_ref().filter(|it| objects::is_terminating(it)) {
             self.plan.summary = format!("{target} as it was before its deletion");
             let is_restorable = !desired::is_generated(current) || desired::holds_state(current);
@@ -155,6 +175,9 @@ impl Planner<'_> {
             self.plan.has_ended =
                 target.is("jobs.batch") && self.has_finished(target, &earlier.object)?;
             self.restore_object(target, current, &earlier)?;
+            if to.is_some() && target.is("namespaces") && !self.includes_state {
+                self.find_state(&target.name)?;
+            }
             if self.plan.rewinds {
                 self.rewind(&target.name)?;
             }
@@ -385,12 +408,13 @@ impl Planner<'_> {
         self.side_effects(target, &earlier)?;
         let (time, is_whole) = (earlier.time, earlier.edited.is_none());
         if is_whole && target.is("namespaces") {
-            if !self.is_alive(target, &earlier.object)? {
+            let is_deleted = !self.is_alive(target, &earlier.object)?;
+            if is_deleted {
                 self.add_owner(time, target, &earlier.object);
             }
             self.plan.namespaces.insert(target.name.clone());
             self.whole_namespaces.insert(target.name.clone());
-            self.contents(&target.name, time)?;
+            self.contents(&target.name, time, is_deleted)?;
         } else if is_whole {
             self.add_owner(time, target, &earlier.object);
             if target.is(DEFINITIONS) {
@@ -431,6 +455,9 @@ impl Planner<'_> {
 
     /// Adds the creation of a deleted object. One that exists again stays as it is.
     fn missing(&mut self, target: Target, mut earlier: Value) -> anyhow::Result<()> {
+        if self.stays_deleted(&target, &earlier)? || self.leave_interrupted(&target, &earlier)? {
+            return Ok(());
+        }
         let current = self.view.find(&target.path())?;
         if self.plan.rewinds && !self.is_alive(&target, &earlier)? {
             self.plan.deleted.insert(meta(&earlier, "uid").into());
@@ -448,6 +475,9 @@ impl Planner<'_> {
             self.plan.is_unsettled = true;
             self.plan.advise(&target, "is still being deleted; to bring it back");
             return Ok(());
+        }
+        if current.is_none() {
+            earlier = self.with_last_state(&target, earlier)?;
         }
         self.add_late_edits(&target, &mut earlier)?;
         self.plan.expect_ready(&target, &earlier);

@@ -138,6 +138,8 @@ pub(crate) struct Plan {
     /// Pods that hold a deleted claim, and that their controllers replace.
     pub(crate) restarts: Vec<(Target, Value)>,
     pub(crate) notes: Vec<String>,
+    /// Objects whose state is left to a program. They change all the time, so they are no `notes`.
+    pub(crate) spared: BTreeSet<String>,
     /// Claims that would get an empty volume.
     pub(crate) emptied: Vec<String>,
     /// The paths of the claims that have been planned for.
@@ -174,6 +176,19 @@ impl Plan {
     pub(crate) fn leave(&mut self, note: String) {
         self.is_partial = true;
         self.notes.push(note);
+    }
+
+    /// Notes an object that keeps what a running program wrote for itself.
+    pub(super) fn spare(&mut self, target: &Target) {
+        self.is_partial = true;
+        self.spared.insert(target.to_string());
+    }
+
+    pub(crate) fn state_note(&self) -> Option<String> {
+        let names = self.spared.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+        (!names.is_empty()).then(|| {
+            format!("what running programs wrote for themselves stays, unless you add --include-state: {names}")
+        })
     }
 
     /// Notes something that makes the undo incomplete.

@@ -12,7 +12,7 @@ use super::expectations::StaleReader;
 use super::plan::{AUTOSCALERS, Write, is_left_out};
 use super::{Planner, helm, volumes};
 use crate::desired::{differs, holds_state, is_generated};
-use crate::history_api::{Change, Filter, Operation};
+use crate::history_api::{Change, Operation};
 use crate::objects::{self, Health, is_terminating, meta};
 use crate::resources::{CLAIMS, Target, VOLUMES};
 use crate::session::core_path;
@@ -22,8 +22,7 @@ impl Planner<'_> {
     pub(super) fn rewind(&mut self, namespace: &str) -> anyhow::Result<()> {
         // Fails if the history of this namespace, or the right to read it, begins later.
         self.view.at(self.time).list(&core_path(namespace, "services", ""))?;
-        let filter = Filter { without_objects: true, ..Filter::within(namespace).after(self.time) };
-        let found = self.view.history(filter.omitting("status,events,automatic"))?;
+        let found = self.changes_in(namespace)?;
         ensure!(!found.has_more, "there are too many changes since then: name a later time");
         self.refresh_trash(&found.changes)?;
         let mut written = BTreeMap::<_, Vec<_>>::new();
@@ -59,9 +58,9 @@ impl Planner<'_> {
     /// Reports cluster-scoped objects that the same actions wrote, if they still differ.
     fn name_cluster_objects(&mut self, changes: &[Change]) {
         let own = changes.iter().filter(|it| !it.is_undo() && !it.action_id.is_empty());
+        let own = own.filter(|it| self.includes_state || !it.state);
         let actions: BTreeSet<_> = own.map(|it| &it.action_id).collect();
-        let filter = Filter { without_objects: true, ..Filter::default().after(self.time) };
-        let Ok(all) = self.view.history(filter.omitting("status,events,automatic")) else { return };
+        let Ok(all) = self.changes_in("") else { return };
         for change in all.changes.iter().filter(|it| actions.contains(&it.action_id)) {
             let Ok(target) = change.target(self.catalog) else { continue };
             if !target.scope().is_empty() || target.is(VOLUMES) || is_left_out(&change.resource) {
@@ -116,14 +115,28 @@ impl Planner<'_> {
 
     fn rewind_object(&mut self, target: Target, changes: &[&Change]) -> anyhow::Result<()> {
         let current = self.view.find(&target.path())?.filter(|it| !is_terminating(it));
-        let is_manual = changes.iter().any(|it| !it.is_programs());
+        let includes_state = self.includes_state;
+        let is_operators = |it: &Change| it.is_programs() && !(it.state && includes_state);
+        let is_manual = changes.iter().any(|it| !is_operators(it));
         let is_owned = |it: &Value| !is_manual && it["metadata"].has("ownerReferences");
-        let is_left =
-            |it: &Value| is_owned(it) || is_generated(it) && !holds_state(it) && !target.is("pods");
-        if !target.is("secrets") && current.as_ref().is_some_and(is_left) {
-            return Ok(());
+        if let Some(current) = current.as_ref().filter(|_| !target.is("secrets")) {
+            if is_generated(current) && !holds_state(current) && !target.is("pods") {
+                return Ok(());
+            } else if is_owned(current) {
+                if self.stateful.contains_key(&target.key()) {
+                    self.plan.spare(&target);
+                }
+                return Ok(());
+            }
         }
         self.undone.insert(target.key());
+        let is_kept = match &current {
+            Some(current) => self.keep_state(&target, current)?,
+            None => self.stateful.contains_key(&target.key()),
+        };
+        if is_kept {
+            return Ok(());
+        }
         let unknown = format!("{target} cannot be restored: its state at that time is not kept");
         if changes.iter().any(|it| {
             it.operation == Operation::Erased || it.missing_since.is_some_and(|it| it < self.time)
@@ -143,7 +156,7 @@ impl Planner<'_> {
         // The exception is one regenerated after a user deleted it: that is part of the mistake.
         let is_programs_key = target.is("secrets")
             && helm::revision(&target.name).is_none()
-            && changes.iter().any(|it| it.is_programs())
+            && changes.iter().any(|it| is_operators(it))
             && (changes[0].is_programs() || !changes[0].is_deletion());
         let is_new = changes.iter().any(|it| it.operation == Operation::Created);
         match self.state_at(&target, self.time) {
@@ -166,7 +179,9 @@ impl Planner<'_> {
                 {
                     return Ok(());
                 }
-                let time = shifted(changes[0].time, -1);
+                // Most updates of state are not listed.
+                let has_state = changes.iter().any(|it| it.state);
+                let time = if has_state { self.time } else { shifted(changes[0].time, -1) };
                 if target.is("services")
                     && current["spec"].has("selector")
                     && !object["spec"].has("selector")

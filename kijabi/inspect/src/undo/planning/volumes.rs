@@ -12,7 +12,7 @@ use kijabi_model::well_known::LOCAL_PATH;
 use serde_json::{Value, json};
 
 use super::Planner;
-use super::earlier::replicas;
+use super::earlier::{Earlier, replicas};
 use super::facts::View;
 use super::ownership::{self, Link};
 use super::plan::{AUTOSCALERS, Write};
@@ -217,7 +217,20 @@ impl Planner<'_> {
         let then = self.view.at(time);
         match self.dependent_claims(then, target, Some(object)) {
             Err(error) if matches!(code_of(&error), Some(400 | 403)) => {
-                self.plan.leave(format!("claims were not examined: {error}"));
+                let is_trimmed = code_of(&error) == Some(400);
+                if is_trimmed {
+                    self.plan.unresolved(format!(
+                        "the history has dropped the claims of {target}; `kijabi trash -A` shows those that are kept"
+                    ));
+                } else {
+                    self.plan.leave(format!("claims were not examined: {error}"));
+                }
+                if is_trimmed && target.is("namespaces") {
+                    for Earlier { object, .. } in self.trashed_claims(&target.name, Some(time))? {
+                        let claim = self.catalog.named(CLAIMS)?.locate(&object);
+                        self.restore_claim(claim, object, time)?;
+                    }
+                }
                 let is_created =
                     |it: &Write| it.current.is_none() && it.target.path() == target.path();
                 if object["spec"].has("volumeClaimTemplates")
@@ -246,7 +259,7 @@ impl Planner<'_> {
         mut earlier: Value,
         time: Timestamp,
     ) -> anyhow::Result<()> {
-        if !self.plan.claims.insert(claim.path()) {
+        if !self.plan.claims.insert(claim.path()) || self.stays_deleted(&claim, &earlier)? {
             return Ok(());
         }
         earlier = self.plan.without_edit(earlier);
