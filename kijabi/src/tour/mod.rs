@@ -62,6 +62,7 @@ async fn steps(cluster: &mut Cluster, nodes: &Assembly) -> anyhow::Result<()> {
     let read = cluster.kijabi("kv get greeting --print-value-only").await?;
     ensure!(read == "hello", "the store returned another value than was written");
     cluster.kijabi("bench put --clients 100 --conns 6 --duration 5s --quiet").await?;
+    cluster.kijabi("bench watch-fanout --watchers 100 --conns 6 --duration 3s --quiet").await?;
 
     heading("3. The leader dies under load");
     failover::show(cluster).await?;
