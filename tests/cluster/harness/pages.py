@@ -8,10 +8,15 @@ ROOT = Path(__file__).parents[3]
 GUIDES = ROOT / "docs/guides"
 
 
+def blocks(page: Path | str, language: str = "sh") -> list[str]:
+    """The page's code blocks in this language, from top to bottom."""
+    found = re.findall(f"^ *```{language}\n(.*?)^ *```", (GUIDES / page).read_text(), re.S | re.M)
+    return [textwrap.dedent(block) for block in found]
+
+
 def example(page, language, containing=""):
     """The page's first code block in this language that has the text."""
-    blocks = re.findall(f"^ *```{language}\n(.*?)^ *```", (GUIDES / page).read_text(), re.S | re.M)
-    found = [textwrap.dedent(block) for block in blocks if containing in block]
+    found = [block for block in blocks(page, language) if containing in block]
     assert found, f"{page} has no {language} block with {containing!r}"
     return found[0]
 

@@ -119,7 +119,7 @@ def zone(time, hour):
 
 
 def test_history(cluster, master):
-    paste(master, "mkdir -p .local/bin\n" + example("history.md", "sh", "ln -s"))
+    paste(master, example("history.md", "sh", "ln -s"))
     api = cluster.client()
     api.deployments.create(replicated("Deployment", "web", 1, WEB))
     paste(master, "kubectl set env deploy/web COLOR=red; kubectl create configmap leaked --from-literal=a=b")

@@ -1,8 +1,6 @@
 """docs/guides/store.md pasted, and examples/store run."""
 
 import os
-import re
-import shlex
 import shutil
 import subprocess
 import sys
@@ -14,19 +12,28 @@ import pytest
 import yaml
 
 from harness import eventually, images
+from harness.commands import has
 from harness.kubectl import CLIENTS
 from harness.lab import run
 from harness.members import KIJABI
 from harness.own_lab import third_party
-from harness.pages import ROOT, example, inline
+from harness.pages import ROOT, blocks, example, inline
+from harness.visitor import visit
 
 PAGE, EXAMPLES = "store.md", ROOT / "examples/store"
 TOUR = "swapped: true\nmissed: green\nlocked\nalive: 0\n"
-READY = "until kijabi kv status >&2; do sleep 0.1; done"
+# Where the page has started the throwaway members, and where it has logged in to those with TLS.
+STARTED, LOGGED_IN = "store local", "export ETCDCTL_USER"
 
 
 def block(containing):
     return example(PAGE, "sh", containing)
+
+
+def page_with(additions):
+    """The whole page, with more lines after the blocks that have these texts."""
+    assert all(map(block, additions))
+    return [it + "\n".join(more for text, more in additions.items() if text in it) for it in blocks(PAGE)]
 
 
 def paste(servers, *lines):
@@ -66,36 +73,38 @@ def local(servers, monkeypatch):
     assert process.wait() == 0 and not list(servers.directory.glob("kijabi-store-*"))
 
 
-@pytest.mark.parametrize("start", ["store local", "--data-dir data"])
-def test_first_steps(servers, start):
+def test_the_page_from_top_to_bottom():
     copy = [inline(PAGE, "<FILE").replace("FILE", "/bin/sh"), inline(PAGE, ">FILE"), "cmp FILE /bin/sh"]
-    save = inline(PAGE, "backup save")
-    said = paste(servers, block(start), READY, block("put greeting"), block("curl -s"), *copy, save)
-    # The store prints this from the background, at any point.
-    said = re.sub(r"export ETCDCTL_ENDPOINTS=.*\n", "", said)
-    assert "OK\ngreeting\nhello\n127.0.0.1:2379" in said and '"value":"aGVsbG8="' in said
+    refused = """kijabi kv get /other 2>&1 || true
+        env -u ETCDCTL_USER kijabi kv get /app/color 2>&1 || true
+        curl -sS --cacert ca.crt -d '{"name": "root", "password": ""}' https://127.0.0.1:2379/v3/auth/authenticate
+        ETCDCTL_USER=root:$ROOT_PASSWORD kijabi kv get /app/color"""
+    pasted = page_with({STARTED: "\n".join(copy), LOGGED_IN: refused})
+    said = visit([*pasted, "pgrep kijabi || echo none is left"], timeout=300)
+    has(
+        said,
+        "OK\ngreeting\nhello\n",
+        '"value":"aGVsbG8="',
+        "events delivered",
+        "Authentication Enabled\nOK\n",
+    )
+    has(said, "permission denied", "user name is empty", "authentication failed", "/app/color\nred\n")
+    assert said.endswith("none is left\n")
 
 
-def test_three_members_with_tls_and_users(servers):
-    members = [f"machine {it} {shlex.quote(block('--peer-cert-file'))}" for it in (1, 2, 3)]
-    variables, users = block("auth enable").split("\n", 1)
-    others = [
-        "kijabi kv get /app/color 2>&1 || true",
-        "kijabi kv get /other --user app --password a 2>&1 || true",
+def check_client(command, brought, user="nobody"):
+    """It runs wherever the page leaves its reader, and with etcdctl's other forms of the variables."""
+    plain = [
+        "",
+        "ETCDCTL_ENDPOINTS=127.0.0.1:2379",
+        "ETCDCTL_ENDPOINTS=http://127.0.0.1:2380,http://127.0.0.1:2381",
     ]
-    said = paste(
-        servers,
-        "ROOT_PASSWORD=r APP_PASSWORD=a",
-        block("openssl"),
-        *members,
-        variables,
-        READY,
-        users,
-        *others,
-    )
-    assert said.endswith(
-        "OK\nkijabi: etcdserver: user name is empty\nkijabi: etcdserver: permission denied\n"
-    )
+    secure = ["", "ETCDCTL_ENDPOINTS=127.0.0.2:2379", "ETCDCTL_USER=app ETCDCTL_PASSWORD=$APP_PASSWORD"]
+    wrong = f"\nETCDCTL_USER=app:wrong {command} 2>&1 || echo it has failed"
+    plain, secure = ("\n".join(f"{variables} {command}" for variables in it) for it in (plain, secure))
+    pasted = [it for it in page_with({STARTED: plain, LOGGED_IN: secure + wrong}) if "kijabi bench" not in it]
+    said = visit(pasted, user, brought, timeout=300).lower()
+    has(said, 3 * TOUR, "authentication enabled", 3 * TOUR, "authentication failed", "it has failed")
 
 
 def test_the_commands_of_the_compose_file_form_a_cluster(servers):
@@ -119,9 +128,13 @@ def test_the_commands_of_the_compose_file_form_a_cluster(servers):
     assert said.endswith("OK\na\nb\n")
 
 
-def test_python_and_reflection(local):
-    packages = f"PYTHONPATH={CLIENTS}/python-aetcd-1.0"
-    assert run("env", packages, sys.executable, EXAMPLES / "client.py").lower() == TOUR
+def test_python():
+    command = inline(PAGE, "client.py").replace("python3", sys.executable).replace("=packages", "=~/packages")
+    # The interpreter that fits the packages may be closed to other users.
+    check_client(command, {"packages": CLIENTS / "python-aetcd-1.0"}, user="root")
+
+
+def test_reflection(local):
     list_services, describe = b"\x3a\x00", b"\x22\x0fetcdserverpb.KV"
     with grpc.insecure_channel(local, [("grpc.enable_http_proxy", 0)]) as channel:
         for version in ("v1", "v1alpha"):
@@ -138,19 +151,31 @@ def test_rust_as_a_client_and_with_an_embedded_member(local):
     assert run(program) == run("env", "-u", "ETCDCTL_ENDPOINTS", program) == TOUR
 
 
+@pytest.mark.long
 @pytest.mark.third_party
-def test_go(local):
+@pytest.mark.timeout(1200)
+def test_rust_with_only_etcd_client(tmp_path):
+    shutil.copytree(EXAMPLES / "rust", tmp_path / "rust")
+    # The tests have no route to a registry, but the workspace has fetched these versions.
+    shutil.copy(ROOT / "Cargo.lock", tmp_path / "rust")
+    target = Path(os.environ.get("CARGO_TARGET_DIR", CLIENTS.parent / "target"), "example")
+    build = inline(PAGE, "rust/Cargo.toml").replace("run", "build").split()
+    run("env", "-C", tmp_path, *build, "--offline", f"--target-dir={target}", timeout=900)
+    assert "kijabi" not in (tmp_path / "rust/Cargo.lock").read_text()
+    check_client("~/client", {"client": target / "debug/store-example"})
+
+
+@pytest.mark.third_party
+def test_go():
     if "KIJABI_GO_EXAMPLE" not in os.environ:
         pytest.skip("make test-third-party builds the example if go is on the path")
-    assert run(os.environ["KIJABI_GO_EXAMPLE"]) == TOUR
+    check_client("~/client", {"client": os.environ["KIJABI_GO_EXAMPLE"]})
 
 
 @pytest.mark.third_party
-def test_grpcurl(servers):
-    path = f"PATH={third_party('bin', 'grpcurl').parent}:$PATH"
-    assert "aGVsbG8=" in paste(
-        servers, path, block("store local"), READY, block("put greeting"), block("grpcurl")
-    )
+def test_grpcurl():
+    pasted = [blocks(PAGE)[0], block(STARTED), "~/" + inline(PAGE, "grpcurl")]
+    assert "aGVsbG8=" in visit(pasted, brought={"grpcurl": third_party("bin", "grpcurl")})
 
 
 @pytest.mark.long
