@@ -125,6 +125,8 @@ else
     kubectl=$(scripts/clients.sh kubectl)
 fi
 kubectl=$(command -v "$kubectl")
+# The README's examples use these two, but the cluster does not.
+scripts/install.sh etcd || echo "Going on without etcd and etcdctl."
 
 step "building kijabi"
 built=${KIJABI_BINARY:-$(scripts/build.sh)}
@@ -189,3 +191,6 @@ echo "Change the application, see who did it, and take it back:"
 echo "  $access $(printf %q "${kubectl#/usr/bin/}") scale deploy/echo-hname --replicas=9"
 echo "  $access $shown history deploy/echo-hname"
 echo "  $access $shown undo deploy/echo-hname --yes"
+echo "For the manual's examples:"
+# shellcheck disable=SC2016 # the reader's shell expands it
+printf '  export PATH=%q:$PATH:%q\n' "$(dirname "$(realpath -s "$built")")" "$KIJABI_PROGRAMS/bin"
