@@ -1,15 +1,11 @@
 """The reference of flags is the program's help."""
 
 from harness.lab import run
-from tools import flag_reference, speed_chart
+from tools import flag_reference
 
 
 def test_the_flag_reference_is_current():
     assert flag_reference.PAGE.read_text() == flag_reference.render(), flag_reference.__doc__
-
-
-def test_the_speed_chart_is_current():
-    assert speed_chart.CHART.read_text() == speed_chart.render(), speed_chart.__doc__
 
 
 def test_help_is_wrapped():

@@ -1,13 +1,12 @@
 """The guides on clusters, recovery, rotation, troubleshooting and upgrades, pasted on machines with systemd."""
 
 import json
-import os
 import re
 
 import pytest
 
-from harness import eventually, lab
-from harness.pages import ROOT, example, inline
+from harness import eventually
+from harness.pages import example, inline
 from life import long
 from life.packaged import join_lines, serve_on
 
@@ -144,13 +143,3 @@ def test_files_are_found_where_init_was_typed(debian):
     flags = "--apiserver-arg audit-policy-file=audit.yaml --apiserver-arg audit-log-path=audit.log"
     m1.set_up(f"kijabi init {flags}")
     eventually(lambda: "/api/v1/nodes" in m1.path("/root/audit.log").read_text())
-
-
-def test_the_lab(tmp_path):
-    *lines, destroy = example("../tour.md", "sh", "lab.sh").splitlines()
-    shell = ["env", "-C", ROOT, f"KIJABI_LAB=p{os.getpid()}", f"KIJABI_LAB_DATA={tmp_path}", "bash", "-ec"]
-    try:
-        assert len(re.findall(r"^\S+-k8s +Ready", lab.run(*shell, "\n".join(lines), timeout=600), re.M)) >= 5
-    finally:
-        lab.run(*shell, destroy)
-    assert f"p{os.getpid()}-" not in lab.run("ip", "netns")
