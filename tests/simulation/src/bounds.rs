@@ -14,8 +14,8 @@ pub const SEGMENT_BYTES: u64 = 16 << 10;
 const HEAP_BYTES_MAX: usize = 16 << 20;
 const THREADS_MAX: usize = 64;
 const SOCKETS_MAX: usize = 400;
-/// The current state, the kept snapshot, and those that are being made, sent, received or verified.
-const STATES_MAX: usize = 6;
+/// The current state, and those that are being received, installed or verified.
+const STATES_MAX: usize = 5;
 /// Two stay after a repair, and one more is made by the next.
 const DAMAGED_COPIES_MAX: usize = 3;
 /// An entry in the log, with the records around it.

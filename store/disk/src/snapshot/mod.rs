@@ -1,5 +1,5 @@
-//! Creates, receives and installs Raft snapshots: RocksDB checkpoints locally, checksummed streams
-//! between members.
+//! Sends, receives and installs Raft snapshots, which are checksummed streams between members, and
+//! creates RocksDB checkpoints.
 //!
 //! A snapshot is installed by atomically replacing the `CURRENT` pointer file. The next start
 //! removes whatever a crash left incomplete.
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use kijabi_machine::state::StateError;
 
-pub use stream::{StreamError, receive, send, verify};
+pub use stream::{Encoder, StreamError, receive, send, verify};
 
 use crate::fault::Fault;
 use crate::small;

@@ -13,7 +13,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use kijabi_base::limits::SNAPSHOT_CHUNK_BYTES;
-use kijabi_machine::state::{StateBatch, StateError, Table};
+use kijabi_machine::state::{StateBatch, StateError, StateView, Table};
 
 use crate::state::State;
 
@@ -50,39 +50,75 @@ pub fn send(
     state: &State,
     sink: &mut dyn FnMut(Bytes) -> ControlFlow<()>,
 ) -> Result<(), StateError> {
-    let mut crc = crc32c::crc32c(MAGIC);
-    let mut header = MAGIC.to_vec();
-    header.extend_from_slice(&VERSION.to_le_bytes());
-    crc = crc32c::crc32c_append(crc, &VERSION.to_le_bytes());
-    header.extend_from_slice(&crc.to_le_bytes());
-    if sink(header.into()).is_break() {
-        return Ok(());
-    }
-    let mut pairs = 0_u64;
-    let mut chunk = vec![PAIRS];
-    let mut cancelled = false;
-    state.scan_all(&mut |table, key, value| {
-        pairs += 1;
-        chunk.push(table_id(table));
-        chunk.extend_from_slice(&(key.len() as u32).to_le_bytes());
-        chunk.extend_from_slice(&(value.len() as u32).to_le_bytes());
-        chunk.extend_from_slice(key);
-        chunk.extend_from_slice(value);
-        if chunk.len() < SNAPSHOT_CHUNK_BYTES {
-            return ControlFlow::Continue(());
-        }
-        let full = std::mem::replace(&mut chunk, vec![PAIRS]);
-        let flow = sink(frame_chunk(&mut crc, &full));
-        cancelled = flow.is_break();
-        flow
-    })?;
-    if cancelled || (chunk.len() > 1 && sink(frame_chunk(&mut crc, &chunk)).is_break()) {
-        return Ok(());
-    }
-    let mut end = vec![END];
-    end.extend_from_slice(&pairs.to_le_bytes());
-    let _ = sink(frame_chunk(&mut crc, &end));
+    let (view, mut encoder) = (state.view(), Encoder::default());
+    while encoder.next_chunk(&view)?.is_some_and(|chunk| sink(chunk).is_continue()) {}
     Ok(())
+}
+
+/// Encodes a view chunk by chunk. It holds no iterator in between, so a slow receiver pins no files.
+#[derive(Debug, Default)]
+pub struct Encoder {
+    stage: Stage,
+    crc: u32,
+    pairs: u64,
+    /// The next row: an index into [`Table::ALL`], and the lowest key that it can have.
+    table: usize,
+    from: Vec<u8>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+enum Stage {
+    #[default]
+    Header,
+    Pairs,
+    Done,
+}
+
+impl Encoder {
+    /// The next bytes of the stream; `None` after its end. All calls must pass the same view.
+    pub fn next_chunk(&mut self, view: &dyn StateView) -> Result<Option<Bytes>, StateError> {
+        match self.stage {
+            Stage::Header => {
+                let header = [&MAGIC[..], &VERSION.to_le_bytes()].concat();
+                (self.stage, self.crc) = (Stage::Pairs, crc32c::crc32c(&header));
+                Ok(Some([&header[..], &self.crc.to_le_bytes()].concat().into()))
+            }
+            Stage::Pairs => {
+                let mut chunk = self.next_pairs(view)?;
+                if chunk.len() == 1 {
+                    chunk = [&[END][..], &self.pairs.to_le_bytes()].concat();
+                    self.stage = Stage::Done;
+                }
+                Ok(Some(frame_chunk(&mut self.crc, &chunk)))
+            }
+            Stage::Done => Ok(None),
+        }
+    }
+
+    fn next_pairs(&mut self, view: &dyn StateView) -> Result<Vec<u8>, StateError> {
+        let mut chunk = vec![PAIRS];
+        while let Some(&table) = Table::ALL.get(self.table) {
+            let from = std::mem::take(&mut self.from);
+            view.scan(table, &from, None, &mut |key, value| {
+                self.pairs += 1;
+                chunk.push(table_id(table));
+                chunk.extend_from_slice(&(key.len() as u32).to_le_bytes());
+                chunk.extend_from_slice(&(value.len() as u32).to_le_bytes());
+                chunk.extend_from_slice(key);
+                chunk.extend_from_slice(value);
+                if chunk.len() < SNAPSHOT_CHUNK_BYTES {
+                    return ControlFlow::Continue(());
+                }
+                self.from = [key, &[0]].concat();
+                ControlFlow::Break(())
+            })?;
+            if chunk.len() >= SNAPSHOT_CHUNK_BYTES {
+                break;
+            }
+            self.table += 1;
+        }
+        Ok(chunk)
+    }
 }
 
 fn frame_chunk(crc: &mut u32, chunk: &[u8]) -> Bytes {

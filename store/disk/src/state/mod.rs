@@ -69,6 +69,30 @@ impl StateView<'_> {
     }
 }
 
+/// Runs a view's `scan` from one key after another. An iterator keeps all files that it began with,
+/// also those that have been replaced, whereas the view keeps only its own rows.
+fn scan_in_steps(
+    from: &[u8],
+    visit: &mut VisitPair<'_>,
+    scan: impl Fn(&[u8], &mut VisitPair<'_>) -> Result<(), StateError>,
+) -> Result<(), StateError> {
+    const STEP_BYTES: usize = if cfg!(test) { 8 << 10 } else { 8 << 20 };
+    let mut next = Some(from.to_vec());
+    while let Some(from) = next.take() {
+        let mut bytes = 0;
+        scan(&from, &mut |key, value| {
+            visit(key, value)?;
+            bytes += key.len() + value.len();
+            if bytes < STEP_BYTES {
+                return ControlFlow::Continue(());
+            }
+            next = Some([key, &[0]].concat());
+            ControlFlow::Break(())
+        })?;
+    }
+    Ok(())
+}
+
 impl std::fmt::Debug for StateView<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("StateView").field("path", &self.state.path).finish_non_exhaustive()
@@ -368,7 +392,9 @@ impl kijabi_machine::state::StateView for StateView<'_> {
         to: Option<&[u8]>,
         visit: &mut VisitPair<'_>,
     ) -> Result<(), StateError> {
-        self.state.scan_with(table, (from, to), self.scan_options(), visit)
+        scan_in_steps(from, visit, |from, visit| {
+            self.state.scan_with(table, (from, to), self.scan_options(), visit)
+        })
     }
 
     fn scan_rows(
@@ -378,12 +404,10 @@ impl kijabi_machine::state::StateView for StateView<'_> {
         to: Option<&[u8]>,
         visit: &mut VisitPair<'_>,
     ) -> Result<(), StateError> {
-        self.state.scan_family(
-            self.state.family_for(wanted),
-            (from, to),
-            self.scan_options(),
-            visit,
-        )
+        let family = self.state.family_for(wanted);
+        scan_in_steps(from, visit, |from, visit| {
+            self.state.scan_family(family, (from, to), self.scan_options(), visit)
+        })
     }
 }
 

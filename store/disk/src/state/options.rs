@@ -6,6 +6,9 @@ use super::sizing::SIZES;
 
 /// Dirty bytes of a file after which writeback starts.
 const SYNC_BYTES: u64 = 1 << 20;
+/// The input of one compaction. Its files stay until all of its output is written, so a job needs
+/// this much free space, however large the state is.
+pub(super) const JOB_BYTES_MAX: u64 = 64 << 20;
 
 pub(super) fn database_options() -> Options {
     let mut options = Options::default();
@@ -42,8 +45,10 @@ pub(super) fn family_options(cache: &Cache) -> Options {
         .get_options_from_string(never)
         .expect("the pinned RocksDB has this option");
     options.set_block_based_table_factory(&blocks);
-    // LZ4 took a fifth of the CPU of large reads, and two fifths of that of large writes.
-    options.set_compression_type(DBCompressionType::None);
+    options.set_compression_type(DBCompressionType::Lz4);
+    // A job takes whole files, so they must be well below its limit.
+    options.set_target_file_size_base(JOB_BYTES_MAX / 4);
+    options.set_max_compaction_bytes(JOB_BYTES_MAX);
     options.set_write_buffer_size(SIZES.write_buffer_bytes);
     options.set_max_write_buffer_number(3);
     // Keep the base level small: deletions make each new file overlap all of it, forcing a rewrite.

@@ -123,6 +123,43 @@ fn rows_that_a_view_kept_are_freed_by_the_next_compaction() {
 }
 
 #[test]
+fn files_are_compressed() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = State::open(dir.path()).unwrap();
+    for key in 0..100 {
+        state.write(&batch(&[(&key.to_string(), &r#"{"readOnly":true},"#.repeat(100))])).unwrap();
+    }
+    state.flush().unwrap();
+    assert!(state.size().unwrap() < 60_000, "{:?} of 180,000 bytes", state.size());
+}
+
+#[test]
+fn a_long_scan_lets_go_of_replaced_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = State::open(dir.path()).unwrap();
+    for key in 0..100 {
+        state.write(&batch(&[(&format!("{key:02}"), &"v".repeat(1_000))])).unwrap();
+    }
+    state.flush().unwrap();
+    let files = state.db.live_files().unwrap();
+    let first = dir.path().join(files[0].name.trim_start_matches('/'));
+    let mut seen = Vec::new();
+    let mut visit = |key: &[u8], _: &[u8]| {
+        if seen.is_empty() {
+            state.write(&batch(&[("50", "later")])).unwrap();
+            state.compact_files();
+        }
+        seen.push((key.to_vec(), first.exists()));
+        ControlFlow::Continue(())
+    };
+    state.view().scan(Table::Key, b"", None, &mut visit).unwrap();
+    assert!(
+        seen.iter().map(|it| it.0.clone()).eq((0..100).map(|n| format!("{n:02}").into_bytes()))
+    );
+    assert!(seen[0].1 && !seen[99].1);
+}
+
+#[test]
 fn checkpoint_is_isolated_from_later_writes() {
     let dir = tempfile::tempdir().unwrap();
     let state = State::open(&dir.path().join("state")).unwrap();

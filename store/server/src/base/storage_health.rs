@@ -41,7 +41,6 @@ pub(crate) struct StorageHealth(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    suspected_fault: Mutex<Option<Fault>>,
     scrub_result: Mutex<ScrubResult>,
     /// The damage for which the member is stopping.
     fatal: OnceLock<Fault>,
@@ -49,17 +48,6 @@ struct Inner {
 }
 
 impl StorageHealth {
-    /// Asks the scrub to verify the files, if this fault may mean damage.
-    pub(crate) fn suspect(&self, fault: Fault) {
-        if fault.is_damage() {
-            *self.0.suspected_fault.lock() = Some(fault);
-        }
-    }
-
-    pub(crate) fn take_suspected_fault(&self) -> Option<Fault> {
-        self.0.suspected_fault.lock().take()
-    }
-
     pub(crate) fn report_scrub(&self, scrub_result: ScrubResult) {
         match (
             std::mem::replace(&mut *self.0.scrub_result.lock(), scrub_result.clone()),

@@ -128,7 +128,7 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<OpenedMem
     let raft =
         consensus::start(task_group.spawner(), &config, parts, members).await.map_err(|error| {
             // Starting Raft applies the log, and so may hit damage that no check has read.
-            let fault = take_suspected_fault(&network.health, &wal, &applier);
+            let fault = take_suspected_fault(&wal, &applier);
             fault.map_or(StartCause::from(error), |fault| FilesError::Damaged(fault).into())
         })?;
     Ok(OpenedMember {

@@ -260,9 +260,7 @@ fn find_damage(store: &Store, wal: &Wal, applier: &Applier) -> Option<(Fault, De
         (Some(fault), _) if store.integrity().is_corrupt() => Some((fault, Detection::Conclusive)),
         (Some(fault), _) => Some((fault, Detection::Scrub)),
         (None, ScrubResult::Unconfirmed(fault)) => Some((fault, Detection::FailedRun)),
-        (None, _) => {
-            Some((scrub::take_suspected_fault(health, wal, applier)?, Detection::FailedRun))
-        }
+        (None, _) => Some((scrub::take_suspected_fault(wal, applier)?, Detection::FailedRun)),
     }
 }
 

@@ -57,7 +57,6 @@ impl MaintenanceService {
         let done = tasks::blocking(move || state.compact_files()).await;
         metrics.disk.defragmented(started.elapsed());
         done.map_err(|error| internal(&error))?;
-        self.applier.refresh_snapshot().await.map_err(|error| internal(&error))?;
         // So that a following `alarm disarm` sees the new size.
         self.size.measure(&self.applier);
         lines::defragmented(&path, before, background::sizes(&self.applier), started.elapsed());
@@ -115,7 +114,7 @@ impl Maintenance for MaintenanceService {
         Ok(Response::new(pb::StatusResponse {
             header: Some(self.store.header(revision)),
             version: ETCD_VERSION.into(),
-            // Files of earlier versions are compressed, and may be smaller than what is in them.
+            // The files are compressed, and may be smaller than what is in them.
             db_size: self.size.total().max(in_use) as i64,
             leader: raft_status.leader.unwrap_or_default().0,
             raft_index: raft_status.committed_index.max(applied),
@@ -140,8 +139,7 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
         admit(&self.store, request.metadata(), Learner::Allowed)?;
         credentials::caller(&self.store, &request, Rpc::Defragment).await?;
-        // Detached, so that it finishes even if the client cancels: the old files are kept until
-        // then.
+        // Detached, so that it finishes even if the client cancels.
         let compacting = tasks::detach("defragment", self.clone().defragment_backend());
         compacting.await.map_err(|error| internal(&error))??;
         Ok(Response::new(pb::DefragmentResponse { header: None }))

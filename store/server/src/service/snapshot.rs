@@ -36,7 +36,7 @@ static STREAMS: LazyLock<MemoryPool> =
 /// Makes a snapshot of the state and sends it.
 pub(crate) async fn stream(applier: &Applier, metrics: Arc<Metrics>) -> Result<Blobs, Status> {
     let permit = STREAMS.acquire(1).await?;
-    let state = Snapshot::take(applier.state());
+    let state = applier.view();
     // The task holds the permit, since it continues if the client cancels.
     let (export, state, permit) =
         run(move || Ok((Export::measure(state.view())?, state, permit))).await?;

@@ -38,7 +38,7 @@ async fn compacted_revisions_leave_the_disk_while_clients_write() {
     let config = Config {
         data_dir: data.clone(),
         listen_client_urls: vec!["http://127.0.0.1:0".into()],
-        // Forces a Raft snapshot, which hard-links the files.
+        // Forces a Raft snapshot, which must not keep the files.
         snapshot_entries: 1_000,
         ..Config::default()
     };

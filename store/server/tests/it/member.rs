@@ -106,19 +106,14 @@ async fn the_log_is_purged_behind_snapshots_and_the_state_survives() {
     for number in 0..400 {
         client.put(format!("k{:03}", number % 100), format!("v{number}"), None).await.unwrap();
     }
-    // A snapshot is taken in the background.
-    let checkpoint = || {
-        std::fs::read_dir(dir.path().join("data/member/snap"))
-            .unwrap()
-            .any(|entry| entry.unwrap().file_name().to_string_lossy().starts_with("checkpoint-"))
+    // A snapshot is taken in the background. Nothing else flushes so little data.
+    let names = |below: &str| -> Vec<String> {
+        let entries = std::fs::read_dir(dir.path().join("data/member").join(below)).unwrap();
+        entries.map(|entry| entry.unwrap().file_name().to_string_lossy().into()).collect()
     };
-    for _ in 0..1000 {
-        if checkpoint() {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    assert!(checkpoint(), "no snapshot was taken");
+    let is_flushed = || names("snap/state-1").iter().any(|name| name.contains(".sst"));
+    crate::support::eventually("a snapshot", || async { is_flushed() }).await;
+    assert_eq!(names("snap"), ["state-1"], "no checkpoint is kept");
     member.shutdown().await;
     let (member, mut client) = start(config).await;
     let all = client.get("k", Some(GetOptions::new().with_prefix())).await.unwrap();

@@ -14,7 +14,7 @@ use kijabi_disk::fault::{Fault, Kind};
 use kijabi_disk::space;
 use kijabi_disk::wal::Wal;
 
-use crate::base::storage_health::{IO_ERROR_TIMEOUTS, ScrubResult, StorageHealth};
+use crate::base::storage_health::{IO_ERROR_TIMEOUTS, ScrubResult};
 use crate::replication::consensus::{Applier, Retention};
 use crate::store::Store;
 use crate::store::files::MemberFiles;
@@ -30,12 +30,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 const PAUSE: Duration = Duration::from_millis(62);
 
 /// A fault that a read or a write has hit since the last call.
-pub(crate) fn take_suspected_fault(
-    health: &StorageHealth,
-    wal: &Wal,
-    applier: &Applier,
-) -> Option<Fault> {
-    health.take_suspected_fault().or(wal.take_fault()).or(applier.state().take_fault())
+pub(crate) fn take_suspected_fault(wal: &Wal, applier: &Applier) -> Option<Fault> {
+    wal.take_fault().or(applier.state().take_fault())
 }
 
 /// Runs until the member stops.
@@ -73,7 +69,7 @@ struct Scrub {
 
 impl Scrub {
     fn take_suspected_fault(&self) -> Option<Fault> {
-        take_suspected_fault(self.store.health(), &self.wal, &self.applier)
+        take_suspected_fault(&self.wal, &self.applier)
     }
 
     async fn next_suspected_fault(&self) -> Fault {
@@ -101,10 +97,6 @@ impl Scrub {
             };
             tokio::time::sleep(delay).await;
             self.take_suspected_fault();
-        }
-        // The cached snapshot still has files that the state has since replaced.
-        if let Err(error) = self.applier.refresh_snapshot().await {
-            tracing::warn!(%error, "cannot renew the snapshot");
         }
     }
 
@@ -155,7 +147,7 @@ impl Scrub {
 
     /// Reads the state through a checkpoint, since its own cache would hide what is on the disk.
     async fn verify_checkpoint(&self, delay: Duration) -> Result<(), Fault> {
-        let (_, checkpoint) = self.applier.checkpoint().await?;
+        let checkpoint = self.applier.checkpoint().await?;
         let state = self.applier.state();
         self.run_throttled(delay, move |throttle| {
             let read = checkpoint.load().and_then(|copy| copy.verify(throttle));

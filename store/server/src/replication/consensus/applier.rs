@@ -6,28 +6,28 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{Stream, TryStreamExt as _};
 use kijabi_base::{check, clock, holds};
 use kijabi_disk::fault::{Fault, Kind};
-use kijabi_disk::snapshot::{Checkpoint, StateHome};
+use kijabi_disk::snapshot::{Checkpoint, Encoder, StateHome};
 use kijabi_disk::state::State;
 use kijabi_disk::wal::LogEntry;
-use kijabi_machine::state::{StateBatch, StateError, StateOp, StateView as _, Table};
+use kijabi_machine::state::{StateBatch, StateError, StateOp, StateView, Table};
 use kijabi_machine::{CompactionBegun, Machine, Outcome, Settings};
 use kijabi_proto::command::{Batch, MemberAttributes};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{OptionalSend, Snapshot};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use super::decoded_entry::DecodedEntry;
 use super::is_only_voter;
 use crate::base::ids::{LogIndex, MemberId, Term};
 use crate::base::machine_lock::MachineLock;
-use crate::base::task_group;
+use crate::base::{read_view, task_group};
 use crate::replication::apply_hooks::ApplyHooks;
 use crate::replication::types::{
     ApplyResponse, Entry, LogId, Peer, SnapshotMeta, StoredMembership, TypeConfig, decode, encode,
@@ -35,8 +35,16 @@ use crate::replication::types::{
 };
 use crate::telemetry::logging::lines;
 
-/// A Raft snapshot: a directory with a checkpoint of the state.
-pub(crate) type SnapshotData = Arc<Checkpoint>;
+/// The content of a Raft snapshot. None is kept: a checkpoint would hold a second copy of the state
+/// as soon as RocksDB has rewritten its files.
+pub(crate) enum SnapshotData {
+    /// A view of this member's state, for one transfer.
+    Local(read_view::Snapshot),
+    /// The leader's state, until it is installed.
+    Received(Checkpoint),
+}
+
+type RaftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotData>;
 
 /// Meta key of the last applied log id, written in the same batch as the entry's changes (APPLY-1).
 pub(crate) const RAFT_APPLIED: &[u8] = b"raft_applied";
@@ -56,8 +64,9 @@ struct Inner {
     hooks: ApplyHooks,
     /// Held while the state is written or replaced.
     apply_lock: tokio::sync::Mutex<()>,
-    snapshot: Mutex<Option<(SnapshotMeta, SnapshotData)>>,
-    /// Counts finished checkpoints. Each running one holds a clone of the `Arc`.
+    /// Whether this run has built or installed a snapshot.
+    has_snapshot: AtomicBool,
+    /// Counts finished flushes and checkpoints. Each running one holds a clone of the `Arc`.
     checkpoints: Arc<AtomicU64>,
     /// Last index of the newest snapshot that Raft has built; installed ones do not count.
     snapshot_index: watch::Sender<LogIndex>,
@@ -91,7 +100,7 @@ impl Applier {
             settings,
             hooks,
             apply_lock: tokio::sync::Mutex::new(()),
-            snapshot: Mutex::new(None),
+            has_snapshot: false.into(),
             checkpoints: Arc::default(),
             snapshot_index: watch::Sender::new(0),
             unbounded_index: 0.into(),
@@ -111,7 +120,7 @@ impl Applier {
 
     /// Reads the applied index and the voters from the state.
     pub(crate) fn applied_info(&self, member_id: MemberId) -> io::Result<AppliedState> {
-        let meta = Self::meta(&self.state())?;
+        let meta = Self::meta(&*self.state())?;
         Ok(AppliedState {
             applied: meta.last_log_id.map(|id| id.index),
             is_only_voter: is_only_voter(meta.last_membership.voter_ids(), member_id),
@@ -135,7 +144,7 @@ impl Applier {
 
     /// The persisted last applied log id and membership.
     pub(crate) fn last_applied(&self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        Self::meta(&self.state()).map(|meta| (meta.last_log_id, meta.last_membership))
+        Self::meta(&*self.state()).map(|meta| (meta.last_log_id, meta.last_membership))
     }
 
     /// Starts the scheduled compaction, unless one is running.
@@ -161,56 +170,53 @@ impl Applier {
         Ok(Some((step.done, took)))
     }
 
-    /// Takes a durable checkpoint. Applying continues meanwhile, since a slow disk needs many
-    /// seconds; the checkpoint carries its own applied index (APPLY-1).
-    pub(crate) async fn checkpoint(&self) -> Result<(SnapshotMeta, SnapshotData), Fault> {
-        let (home, state, finished) =
-            (self.0.home.clone(), self.state(), Arc::clone(&self.0.checkpoints));
+    /// Takes a checkpoint. Applying continues meanwhile, since a slow disk needs many seconds.
+    pub(crate) async fn checkpoint(&self) -> Result<Checkpoint, Fault> {
+        let (home, name) = (self.0.home.clone(), kijabi_base::rng::positive_i64().to_string());
+        self.persist(move |state| home.checkpoint(state, &name)).await
+    }
+
+    /// Runs a flush or a checkpoint where the watchdog sees it.
+    async fn persist<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&State) -> Result<T, StateError> + Send + 'static,
+    ) -> Result<T, Fault> {
+        let (state, finished) = (self.state(), Arc::clone(&self.0.checkpoints));
         let task = kijabi_base::tasks::blocking(move || {
-            let checkpoint = home.checkpoint(&state, &kijabi_base::rng::positive_i64().to_string());
+            let result = work(&state);
             finished.fetch_add(1, Ordering::Relaxed);
-            let checkpoint = checkpoint.map_err(|error| state.fault_behind(error))?;
-            let copy = checkpoint.load()?;
-            let meta = Self::meta(&copy)
-                .map_err(|error| copy.fault_behind(StateError(error.to_string())))?;
-            Ok((meta, Arc::new(checkpoint)))
+            result.map_err(|error| state.fault_behind(error))
         });
         task.await.map_err(|error| Fault::new(Kind::Other, error.to_string()))?
     }
 
-    /// While a checkpoint is running, a counter that changes only when one finishes.
+    /// While a flush or a checkpoint is running, a counter that changes only when one finishes.
     pub(crate) fn checkpoint_in_progress(&self) -> Option<u64> {
         let finished = &self.0.checkpoints;
         (Arc::strong_count(finished) > 1).then(|| finished.load(Ordering::Relaxed))
     }
 
-    /// Replaces the cached snapshot, if any, to release the obsolete files that it pins.
-    pub(crate) async fn refresh_snapshot(&self) -> Result<(), StateError> {
-        if self.0.snapshot.lock().is_some() {
-            let (meta, checkpoint) = self.checkpoint().await?;
-            self.cache_snapshot(meta, checkpoint);
-        }
-        Ok(())
+    /// A view of the current state.
+    pub(crate) fn view(&self) -> read_view::Snapshot {
+        read_view::Snapshot::take(self.state())
     }
 
-    /// Caches a snapshot for followers, unless a newer one is cached already.
-    fn cache_snapshot(&self, meta: SnapshotMeta, snapshot: SnapshotData) {
-        let mut cached = self.0.snapshot.lock();
-        if cached
-            .as_ref()
-            .is_none_or(|(cached_meta, _)| cached_meta.last_log_id <= meta.last_log_id)
-        {
-            *cached = Some((meta, snapshot));
-        }
+    /// The current state as a snapshot. The view carries its own applied index (APPLY-1).
+    fn snapshot(&self) -> io::Result<RaftSnapshot> {
+        let view = self.view();
+        Ok(Snapshot { meta: Self::meta(view.view())?, snapshot: SnapshotData::Local(view) })
     }
 
     /// Opens a received snapshot next to the current state.
-    async fn stage_snapshot(&self, snapshot: &SnapshotData) -> io::Result<(Arc<State>, Machine)> {
-        // Copy it: the snapshot's directory is deleted with its last reference.
-        let inner = &*self.0;
-        let (home, from, settings) = (inner.home.clone(), Arc::clone(snapshot), inner.settings);
+    async fn stage_snapshot(&self, snapshot: SnapshotData) -> io::Result<(Arc<State>, Machine)> {
+        let (home, settings) = (self.0.home.clone(), self.0.settings);
         let opened = kijabi_base::tasks::blocking(move || {
-            let state = Arc::new(home.stage_copy(&from)?);
+            let received = match snapshot {
+                SnapshotData::Received(checkpoint) => checkpoint,
+                SnapshotData::Local(view) => receive_locally(&home, view.view())?,
+            };
+            // Copy it: the checkpoint's directory is deleted with it.
+            let state = Arc::new(home.stage_copy(&received)?);
             let machine = Machine::open(Arc::clone(&state) as _, settings)?;
             Ok::<_, StateError>((state, machine))
         });
@@ -311,7 +317,7 @@ impl Applier {
         Ok(())
     }
 
-    fn meta(state: &State) -> io::Result<SnapshotMeta> {
+    fn meta(state: &dyn StateView) -> io::Result<SnapshotMeta> {
         let read = |key| state.get(Table::Meta, key).map_err(io::Error::other);
         let last_log_id = read(RAFT_APPLIED)?.map(|bytes| decode(&bytes)).transpose()?;
         let last_membership = match read(RAFT_MEMBERSHIP)? {
@@ -320,6 +326,15 @@ impl Applier {
         };
         Ok(SnapshotMeta { last_log_id, last_membership })
     }
+}
+
+/// Transfers a snapshot without a network, as openraft's storage suite does.
+fn receive_locally(home: &StateHome, view: &dyn StateView) -> Result<Checkpoint, StateError> {
+    let (mut encoder, mut stream) = (Encoder::default(), Vec::new());
+    while let Some(chunk) = encoder.next_chunk(view)? {
+        stream.extend_from_slice(&chunk);
+    }
+    home.receive(&mut &stream[..]).map_err(|error| StateError(error.to_string()))
 }
 
 /// The rows of the members table for a membership. The table is written only in the batch that
@@ -349,7 +364,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let meta = Self::meta(&self.state())?;
+        let meta = Self::meta(&*self.state())?;
         let (state, raft) =
             (self.read(Machine::applied_index), meta.last_log_id.map_or(0, |id| id.index));
         check!(Apply1, state == raft, "the state is at entry {state}, its applied index is {raft}");
@@ -395,8 +410,8 @@ impl RaftStateMachine<TypeConfig> for Applier {
         let old = self.state();
         let flushing = kijabi_base::tasks::blocking(move || drop(old.flush()));
         let replacing = async {
-            let (state, machine) = self.stage_snapshot(&snapshot).await?;
-            if Self::meta(&state)?.last_log_id != meta.last_log_id {
+            let (state, machine) = self.stage_snapshot(snapshot).await?;
+            if Self::meta(&*state)?.last_log_id != meta.last_log_id {
                 let message = "the snapshot's state is not at the log id it is said to be at";
                 return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
@@ -404,35 +419,33 @@ impl RaftStateMachine<TypeConfig> for Applier {
         };
         tokio::join!(replacing, flushing).0?;
         lines::applying_snapshot(current, incoming, true);
-        *self.0.snapshot.lock() = Some((meta.clone(), snapshot));
+        self.0.has_snapshot.store(true, Ordering::Relaxed);
         Ok(())
     }
 
-    async fn get_current_snapshot(
-        &mut self,
-    ) -> io::Result<Option<openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotData>>>
-    {
-        let current = self.0.snapshot.lock().clone();
-        Ok(current.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
+    /// Raft asks at startup, and would purge the log up to the answer. That must be `None`, because
+    /// the entries that it has just replayed are not flushed. Later it asks only for a transfer.
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
+        self.0.has_snapshot.load(Ordering::Relaxed).then(|| self.snapshot()).transpose()
     }
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Applier {
     type SnapshotData = SnapshotData;
 
-    /// Makes the state durable, so that the log before it can be purged, and keeps the checkpoint
-    /// for lagging followers.
-    async fn build_snapshot(
-        &mut self,
-    ) -> io::Result<openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotData>> {
+    /// Makes the state durable, so that the log before it can be purged.
+    async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
         lines::snapshot_triggered(*self.0.hooks.watch_applied().borrow());
-        let result = self.checkpoint().await.map_err(|fault| self.state().record(fault));
-        let (meta, checkpoint) = result.map_err(io::Error::other)?;
-        let index = meta.last_log_id.map_or(0, |id| id.index);
+        // Before the flush, which therefore covers it. A state that is installed in between is
+        // newer, and durable.
+        let snapshot = self.snapshot()?;
+        let flushed = self.persist(State::flush).await;
+        flushed.map_err(|fault| io::Error::other(self.state().record(fault)))?;
+        let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         lines::snapshot_saved(index);
-        self.cache_snapshot(meta.clone(), Arc::clone(&checkpoint));
+        self.0.has_snapshot.store(true, Ordering::Relaxed);
         self.0.snapshot_index.send_replace(index);
-        Ok(Snapshot { meta, snapshot: checkpoint })
+        Ok(snapshot)
     }
 }
 

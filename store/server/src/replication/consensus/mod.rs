@@ -24,7 +24,7 @@ use openraft::errors::{InitializeError, RaftError};
 
 use crate::base::ids::MemberId;
 pub(crate) use crate::replication::types::{Payload, Peer, TypeConfig};
-pub(crate) use applier::{AppliedState, Applier, RAFT_APPLIED, has_compaction};
+pub(crate) use applier::{AppliedState, Applier, RAFT_APPLIED, SnapshotData, has_compaction};
 pub(crate) use commit_waiters::CommitWaiters;
 pub(crate) use log_store::LogStore;
 pub(crate) use membership::{ConfChangeError, MembershipView};

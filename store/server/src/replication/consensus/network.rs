@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use futures::{Stream, StreamExt as _};
+use futures::{FutureExt as _, Stream, StreamExt as _};
 use kijabi_proto::peer as pb;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -382,7 +382,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let meta = encode(&snapshot.meta)
             .map_err(|error| self.rpc_error(&Status::internal(error.to_string())))?;
         let head = pb::SnapshotHead { vote: Some(wire::from_vote(&vote)), meta };
-        let parts = snapshot::stream_parts(head, snapshot.snapshot, self.network.health.clone());
+        let SnapshotData::Local(view) = snapshot.snapshot else {
+            return Err(self.rpc_error(&Status::internal("the snapshot is not local")).into());
+        };
+        let (parts, reading) = snapshot::stream_parts(head, view);
         let parts = tokio_stream::wrappers::ReceiverStream::new(parts);
         let (parts, stalled) = snapshot::watch_progress(parts, SNAPSHOT_IDLE_MAX);
         let started = kijabi_base::clock::now();
@@ -391,6 +394,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let response = tokio::select! {
             closed = &mut cancel => return Err(closed.into()),
             response = bulk.snapshot(parts) => response.map(tonic::Response::into_inner),
+            never = reading.then(|()| std::future::pending()) => never,
             () = stalled => Err(Status::deadline_exceeded("the transfer makes no progress")),
         };
         self.network.metrics.peers.snapshot_sent(self.target, started.elapsed(), response.is_ok());

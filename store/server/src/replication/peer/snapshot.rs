@@ -1,55 +1,60 @@
 //! Splits the checksummed snapshot stream of `kijabi-disk` into messages, and reassembles it.
 //!
-//! Reading and writing block, so each runs on its own thread behind a short queue. An incomplete
+//! Reading and writing block, so each runs on another thread behind a short queue. An incomplete
 //! snapshot is deleted with its [`Checkpoint`].
 
 use std::io::{self, Read};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use futures::{Stream, StreamExt as _};
 use kijabi_base::tasks;
-use kijabi_disk::snapshot::{Checkpoint, StateHome};
+use kijabi_disk::snapshot::{Checkpoint, Encoder, StateHome};
 use kijabi_proto::peer as pb;
 use kijabi_proto::peer::snapshot_part::Part;
 use tokio::sync::{Notify, mpsc};
 
 use crate::base::limits::{SNAPSHOT_PART_BYTES_MAX, SNAPSHOT_PARTS_AHEAD_MAX};
-use crate::base::storage_health::StorageHealth;
+use crate::base::read_view::Snapshot;
 
-/// Streams a snapshot's header and then its chunks. Dropping the receiver stops the read.
+/// Returns a snapshot's header and chunks, and the future that reads them. Dropping either releases
+/// the view.
 pub(crate) fn stream_parts(
     head: pb::SnapshotHead,
-    snapshot: Arc<Checkpoint>,
-    health: StorageHealth,
-) -> mpsc::Receiver<pb::SnapshotPart> {
+    snapshot: Snapshot,
+) -> (mpsc::Receiver<pb::SnapshotPart>, impl Future<Output = ()>) {
     let (sender, parts) = mpsc::channel(SNAPSHOT_PARTS_AHEAD_MAX);
-    tasks::blocking(move || {
-        let send = |part| sender.blocking_send(pb::SnapshotPart { part: Some(part) }).is_ok();
-        if !send(Part::Head(head)) {
-            return;
-        }
-        let sent = snapshot.load().and_then(|state| {
-            kijabi_disk::snapshot::send(&state, &mut |mut chunk| {
-                while !chunk.is_empty() {
-                    let part = chunk.split_to(chunk.len().min(SNAPSHOT_PART_BYTES_MAX));
-                    if !send(Part::Data(part)) {
-                        return ControlFlow::Break(());
-                    }
-                }
-                ControlFlow::Continue(())
-            })
-            .map_err(|error| state.fault_behind(error))
-        });
-        if let Err(error) = sent {
+    let reading = async move {
+        if let Err(error) = read_parts(head, snapshot, &sender).await
+            && !sender.is_closed()
+        {
             // The follower sees a truncated stream and rejects it.
             tracing::warn!(%error, "a snapshot cannot be read");
-            health.suspect(error);
         }
-    });
-    parts
+    };
+    (parts, reading)
+}
+
+async fn read_parts(
+    head: pb::SnapshotHead,
+    mut snapshot: Snapshot,
+    sender: &mpsc::Sender<pb::SnapshotPart>,
+) -> io::Result<()> {
+    let send = |part| sender.send(pb::SnapshotPart { part: Some(part) });
+    send(Part::Head(head)).await.map_err(io::Error::other)?;
+    let mut encoder = Encoder::default();
+    loop {
+        let read =
+            tasks::blocking(move || (encoder.next_chunk(snapshot.view()), encoder, snapshot));
+        let next;
+        (next, encoder, snapshot) = read.await?;
+        let Some(mut chunk) = next.map_err(io::Error::other)? else { return Ok(()) };
+        while !chunk.is_empty() {
+            let part = chunk.split_to(chunk.len().min(SNAPSHOT_PART_BYTES_MAX));
+            send(Part::Data(part)).await.map_err(io::Error::other)?;
+        }
+    }
 }
 
 /// Returns the stream, and a future that resolves once it has not been read for `timeout`.
@@ -67,7 +72,7 @@ pub(crate) fn watch_progress<S: Stream>(
 /// Writes an incoming snapshot to disk.
 pub(crate) struct SnapshotReceiver {
     parts: mpsc::Sender<Bytes>,
-    done: tokio::task::JoinHandle<io::Result<Arc<Checkpoint>>>,
+    done: tokio::task::JoinHandle<io::Result<Checkpoint>>,
 }
 
 // === impl SnapshotReceiver ===
@@ -84,7 +89,7 @@ impl SnapshotReceiver {
                 let message = "the snapshot is followed by something else";
                 return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
-            Ok(Arc::new(received))
+            Ok(received)
         });
         Self { parts, done }
     }
@@ -96,7 +101,7 @@ impl SnapshotReceiver {
     }
 
     /// Returns the complete, verified snapshot.
-    pub(crate) async fn finish(self) -> io::Result<Arc<Checkpoint>> {
+    pub(crate) async fn finish(self) -> io::Result<Checkpoint> {
         drop(self.parts);
         self.done.await.map_err(io::Error::other)?
     }

@@ -20,7 +20,7 @@ use http::{Request as HttpRequest, Response as HttpResponse};
 use http_body::Frame;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming as Body;
-use kijabi_base::tasks::Shutdown;
+use kijabi_base::tasks::{self, Shutdown};
 use kijabi_proto::etcdserverpb as etcd;
 use kijabi_proto::peer as pb;
 use kijabi_proto::peer::peer_server::{Peer, PeerServer};
@@ -48,7 +48,7 @@ use crate::base::status::EtcdError;
 use crate::base::storage_health::{Integrity, Stall};
 use crate::replication::consensus::election::SplitVoteGuard;
 use crate::replication::consensus::{
-    Applier, CommitWaiters, LogStore, Raft, Rollbacks, TypeConfig,
+    Applier, CommitWaiters, LogStore, Raft, Rollbacks, SnapshotData, TypeConfig,
 };
 use crate::replication::failure_detector::FailureDetector;
 use crate::replication::node::Node;
@@ -395,7 +395,7 @@ impl Peer for PeerService {
                 None => break,
             }
         }
-        let snapshot = incoming.finish().await.map_err(|error| {
+        let snapshot = incoming.finish().await.map(SnapshotData::Received).map_err(|error| {
             tracing::warn!(%error, "rejected a received snapshot");
             Status::data_loss(error.to_string())
         })?;
@@ -473,10 +473,10 @@ impl Peer for PeerService {
             return Err(Status::resource_exhausted("another state is being sent"));
         };
         tracing::warn!(to = %format_args!("{member:x}"), "sending the state");
-        let (_, checkpoint) = self.0.parts.applier.checkpoint().await.map_err(stopped)?;
-        let health = self.0.parts.node.health.clone();
-        let parts = snapshot::stream_parts(pb::SnapshotHead::default(), checkpoint, health);
+        let view = self.0.parts.applier.view();
+        let (parts, reading) = snapshot::stream_parts(pb::SnapshotHead::default(), view);
         let stop = self.0.parts.stop.clone();
+        tasks::spawn_isolated("state", stop.clone(), reading);
         let parts = ReceiverStream::new(parts).map(move |part| {
             let _sending = &sending;
             Ok(part)
