@@ -146,6 +146,23 @@ fn only_small_writes_zero_fill_ahead() {
     assert_eq!(all(&open(&vfs).unwrap()).len(), 5);
 }
 
+/// See [`writer`]: in tests, a page has 512 bytes.
+#[test]
+fn zeros_are_written_a_page_at_a_time() {
+    let vfs = SimVfs::default();
+    let wal = open(&vfs).unwrap();
+    append(&wal, vec![entry(1, 0, &"x".repeat(600))]).unwrap();
+    append(&wal, vec![entry(1, 1, "x")]).unwrap();
+    wal.close();
+    let zeros = vfs.ops().into_iter().filter_map(|op| match op {
+        Op::Write(_, offset, bytes) if bytes.iter().all(|it| *it == 0) => {
+            Some((offset, bytes.len()))
+        }
+        _ => None,
+    });
+    assert_eq!(zeros.filter(|it| it.1 > 0).collect::<Vec<_>>(), [(1536, 512)]);
+}
+
 #[test]
 fn index_gap_is_rejected() {
     let wal = open(&SimVfs::default()).unwrap();

@@ -22,6 +22,9 @@ use super::sync_marker::{Position, SyncMarker};
 const ZERO_FILL_BYTES: u64 = if cfg!(test) { 1 << 10 } else { 256 << 10 };
 /// Larger batches do not zero-fill, because they would soon use up the zeroed space.
 const ZERO_FILL_BATCH_BYTES_MAX: usize = if cfg!(test) { 512 } else { 16 << 10 };
+/// Zeros are written a page at a time. The kernel would cache a larger write as one folio, and count
+/// all of it as written whenever a record in it is synced.
+const PAGE_BYTES: usize = if cfg!(test) { 512 } else { 4 << 10 };
 
 /// One queued write. Jobs are written in submission order (WAL-2).
 #[derive(Default)]
@@ -184,11 +187,14 @@ impl Writer {
 
     /// Writes the buffer and moves the write offset to `end`.
     fn write_to(&mut self, segment: &Segment, end: u64) -> Result<(), WalError> {
-        segment
-            .file
-            .write_at(self.offset, &self.buffer)
-            .map_err(|error| WalError::io(&segment.path, error))?;
-        self.unwritten_from = self.unwritten_from.max(self.offset + self.buffer.len() as u64);
+        let head = (end.next_multiple_of(PAGE_BYTES as u64) - self.offset) as usize;
+        let (records, zeros) = self.buffer.split_at(head.min(self.buffer.len()));
+        let mut at = self.offset;
+        for piece in std::iter::once(records).chain(zeros.chunks(PAGE_BYTES)) {
+            segment.file.write_at(at, piece).map_err(|error| WalError::io(&segment.path, error))?;
+            at += piece.len() as u64;
+        }
+        self.unwritten_from = self.unwritten_from.max(at);
         self.offset = end;
         Ok(())
     }
