@@ -1,5 +1,5 @@
-//! A disk that is full under the Raft log: nothing is acknowledged that is not durable, the member
-//! stops with one clear line, and makes room at its next start.
+//! A disk that has room for only one segment of the Raft log: the member purges it in time, and
+//! loses nothing that it acknowledged.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -56,27 +56,20 @@ fn endpoint(program: &Program) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
-async fn a_full_disk_stops_the_member_and_loses_nothing_acknowledged() {
+async fn a_small_disk_for_the_log_takes_every_write() {
     let folder = tempfile::tempdir().expect("make a folder");
     // Room for one file of the log, not for two.
-    let _disk = Tmpfs::mount(&folder.path().join("disk"), "96m");
-    let mut program = start(folder.path(), "first");
+    let _disk = Tmpfs::mount(&folder.path().join("disk"), "120m");
+    let program = start(folder.path(), "first");
     let mut client = Client::connect([endpoint(&program)], None).await.expect("connect");
     let value = "x".repeat(1_000_000);
     let mut acknowledged = Vec::new();
     for number in 0..200 {
         let key = format!("k{number:03}");
-        match client.put(key.clone(), value.clone(), None).await {
-            Ok(response) => {
-                acknowledged.push((key, response.header().expect("a header").revision()));
-            }
-            Err(_) => break,
-        }
+        let response = client.put(key.clone(), value.clone(), None).await.expect("write");
+        acknowledged.push((key, response.header().expect("a header").revision()));
     }
-    assert!((40..100).contains(&acknowledged.len()), "{} fit", acknowledged.len());
-    assert_eq!(program.wait(LIMIT), Some(1), "{}", program.output());
-    let output = program.output();
-    assert!(output.contains("No space left on device"), "{output}");
+    drop(program);
 
     let program = start(folder.path(), "second");
     let mut client = Client::connect([endpoint(&program)], None).await.expect("connect");
@@ -84,9 +77,5 @@ async fn a_full_disk_stops_the_member_and_loses_nothing_acknowledged() {
         let found = client.get(key.clone(), None).await.expect("read");
         assert_eq!(found.kvs().len(), 1, "{key} is gone");
         assert_eq!(found.kvs()[0].mod_revision(), *revision, "{key}");
-    }
-    // More than was free.
-    for _ in 0..45 {
-        client.put("after", value.clone(), None).await.expect("write again");
     }
 }

@@ -8,10 +8,11 @@ mod large;
 mod options;
 mod salvage;
 mod sizing;
+mod work_space;
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
@@ -26,6 +27,7 @@ use rocksdb::{
     WriteOptions,
 };
 use sizing::SIZES;
+pub use work_space::WorkSpace;
 
 pub use crate::compat::is_damage;
 use crate::fault::{Fault, Recorder};
@@ -37,6 +39,8 @@ pub struct State {
     cache: Cache,
     /// Whether the column family of large records may be non-empty.
     has_large: AtomicBool,
+    /// Bytes that were written since the last [`State::flush`].
+    unflushed: AtomicU64,
     faults: Recorder<StateError>,
     /// Deletes the files of a replaced state. Declared after `db` so that it is dropped later.
     pub(crate) obsolete: OnceLock<crate::snapshot::Checkpoint>,
@@ -142,9 +146,17 @@ impl State {
         let db = db.map_err(Fault::from_rocksdb)?;
         let has_large = AtomicBool::new(false);
         let close_waiters = parking_lot::Mutex::default();
-        let (faults, obsolete) = Default::default();
-        let mut state =
-            Self { db, path: path.to_owned(), cache, has_large, faults, obsolete, close_waiters };
+        let (unflushed, faults, obsolete) = Default::default();
+        let mut state = Self {
+            db,
+            path: path.to_owned(),
+            cache,
+            has_large,
+            unflushed,
+            faults,
+            obsolete,
+            close_waiters,
+        };
         state.has_large = state.has_any(large::LARGE)?.into();
         Ok(state)
     }
@@ -169,6 +181,7 @@ impl State {
                 StateOp::Delete { table, key } => writes.delete_cf(self.family(*table), key),
             }
         }
+        self.unflushed.fetch_add(writes.size_in_bytes() as u64, Relaxed);
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.db.write_opt(writes, &options).map_err(|error| self.record_rocksdb_error(error))
@@ -176,7 +189,11 @@ impl State {
 
     /// Makes everything written so far durable.
     pub fn flush(&self) -> Result<(), StateError> {
-        self.start_flush(true)
+        let before = self.unflushed.load(Relaxed);
+        self.start_flush(true)?;
+        let _ =
+            self.unflushed.fetch_update(Relaxed, Relaxed, |now| Some(now.saturating_sub(before)));
+        Ok(())
     }
 
     /// Flushes the column families of a [`State::create_with_sst_dir`] state concurrently.

@@ -134,6 +134,18 @@ fn files_are_compressed() {
 }
 
 #[test]
+fn a_small_state_needs_little_work_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = State::open(dir.path()).unwrap();
+    state.write(&batch(&[("a", &"v".repeat(1_000))])).unwrap();
+    let before = state.work_space().unwrap();
+    assert!((1_000..1_100).contains(&before.flush) && before.jobs == before.flush, "{before:?}");
+    state.flush().unwrap();
+    let after = state.work_space().unwrap();
+    assert_eq!((after.flush, after.jobs, state.unfinished_bytes()), (0, state.size().unwrap(), 0));
+}
+
+#[test]
 fn a_long_scan_lets_go_of_replaced_files() {
     let dir = tempfile::tempdir().unwrap();
     let state = State::open(dir.path()).unwrap();

@@ -209,6 +209,11 @@ impl Wal {
         self.0.shared.inner.lock().replicates = replicates;
     }
 
+    /// Sets whether a new segment takes all of its space at once, which makes its syncs cheaper.
+    pub fn set_preallocates(&self, preallocates: bool) {
+        self.0.shared.preallocates.store(preallocates, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Replaces the vote. It is readable on return and durable when `durable` is called. Without a
     /// callback it is written lazily, with the next batch.
     pub fn save_vote(&self, vote: Bytes, durable: Option<Callback>) -> Result<(), WalError> {

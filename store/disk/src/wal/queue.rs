@@ -6,6 +6,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,6 +42,7 @@ pub(super) struct Shared {
     pub(super) inner: Mutex<Inner>,
     pub(super) wake: Condvar,
     pub(super) faults: Recorder<WalError>,
+    pub(super) preallocates: AtomicBool,
 }
 
 pub(super) struct Inner {
@@ -73,7 +75,15 @@ impl Shared {
     ) -> Self {
         let inner = Inner::new(log_index);
         let (dir, inner) = (dir.to_owned(), Mutex::new(inner));
-        Self { vfs, dir, options, inner, wake: Condvar::new(), faults: Recorder::default() }
+        Self {
+            vfs,
+            preallocates: true.into(),
+            dir,
+            options,
+            inner,
+            wake: Condvar::new(),
+            faults: Recorder::default(),
+        }
     }
 
     pub(super) fn lock(&self) -> Result<MutexGuard<'_, Inner>, WalError> {

@@ -5,6 +5,7 @@
 //! idle WAL responds at once and a busy one syncs large batches.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use kijabi_base::check;
 
@@ -129,7 +130,7 @@ impl Writer {
         let is_full = self.offset + bytes as u64 > self.shared.options.segment_bytes
             && self.offset > segment::PREAMBLE_BYTES as u64;
         if is_full || jobs.iter().any(|job| job.rotates) {
-            self.rotate(is_full)?;
+            self.rotate()?;
         }
         let (segment, max_index) = self.segments.last_mut().expect("there is always one");
         let segment = Arc::clone(segment);
@@ -214,16 +215,18 @@ impl Writer {
     }
 
     /// Seals the active segment, whose records are already durable, and creates the next.
-    fn rotate(&mut self, is_full: bool) -> Result<(), WalError> {
+    fn rotate(&mut self) -> Result<(), WalError> {
         let old = self.active_segment();
         self.buffer.clear();
         frame::encode(&mut self.buffer, old.salt, self.durable as u32, &Record::Seal);
         self.write(&old)?;
         self.sync(&old)?;
         let Shared { vfs, dir, options, .. } = &*self.shared;
-        let create = if is_full { segment::create } else { segment::create_for_purge };
+        let preallocates = self.shared.preallocates.load(Ordering::Relaxed);
+        let bytes =
+            if preallocates { options.segment_bytes } else { segment::PREAMBLE_BYTES as u64 };
         let (segment, offset) =
-            create(&**vfs, dir, old.sequence + 1, &self.written, options.segment_bytes)?;
+            segment::create_for_purge(&**vfs, dir, old.sequence + 1, &self.written, bytes)?;
         self.segments.push((Arc::new(segment), None));
         (self.offset, self.unwritten_from, self.durable) = (offset, offset, offset);
         Ok(())

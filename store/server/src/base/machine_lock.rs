@@ -14,6 +14,8 @@ use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Notify;
 
+use super::read_view::Views;
+
 /// How long a worker waits for the lock before it passes its other tasks to a new thread.
 const WORKER_WAIT_MAX: Duration = Duration::from_millis(50);
 /// A writer that had to wait this long keeps the lock for as long as it waited. Otherwise each of its
@@ -29,6 +31,7 @@ pub(crate) struct MachineLock {
     /// Threads that have waited for longer than [`WORKER_WAIT_MAX`].
     blocked: AtomicUsize,
     unblocked: Notify,
+    views: Views,
 }
 
 impl MachineLock {
@@ -39,7 +42,13 @@ impl MachineLock {
             writer: Mutex::new(()),
             blocked: 0.into(),
             unblocked: Notify::new(),
+            views: Views::default(),
         }
+    }
+
+    /// The views of readers that outlast the lock.
+    pub(crate) fn views(&self) -> &Views {
+        &self.views
     }
 
     /// [`Machine::live_bytes`] as readers last saw it, without locking.

@@ -1,8 +1,9 @@
-//! Background work of a running member: compaction, lease expiry, corruption checks and the disk
-//! watchdog.
+//! Background work of a running member: compaction, lease expiry, corruption checks, disk space and
+//! the disk watchdog.
 
 pub(crate) mod auto_compaction;
 pub(crate) mod background;
 pub(crate) mod integrity;
 pub(crate) mod lessor;
+pub(crate) mod space;
 pub(crate) mod watchdog;

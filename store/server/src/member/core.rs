@@ -19,7 +19,7 @@ use crate::hub::Hub;
 use crate::maintenance::background::{self, DatabaseSize};
 use crate::maintenance::integrity::{CorruptionCheck, scrub};
 use crate::maintenance::lessor;
-use crate::maintenance::watchdog;
+use crate::maintenance::{space, watchdog};
 use crate::member::repair;
 use crate::replication::consensus::{self, Applier, LogStore, StatusListener};
 use crate::replication::failure_detector::FailureDetector;
@@ -30,7 +30,6 @@ use crate::replication::propose::{self, Proposer};
 use crate::replication::read_index::{self, ReadBarrier};
 use crate::replication::router::Router;
 use crate::replication::transfer;
-use crate::store::files::MemberFiles;
 use crate::store::{Store, StoreParts};
 use crate::telemetry::logging::lines;
 use crate::telemetry::metrics::Metrics;
@@ -158,6 +157,7 @@ fn run_store(
         machine: Arc::clone(machine),
         raft_status: raft_status.subscribe(),
         health: opened.network.health.clone(),
+        space: opened.network.space.clone(),
         election_timeout: config.election_timeout,
     };
     let store = Store::new(StoreParts {
@@ -216,12 +216,8 @@ fn run_housekeeping(opened: &OpenedMember, stop_tasks: &Shutdown) -> DatabaseSiz
     let measuring = size.clone().measure_periodically(applier.clone());
     tasks::spawn_until("database-size", stop_tasks.clone(), measuring);
     let (wal, retention) = (opened.wal.clone(), opened.network.retention.clone());
-    let compactor = consensus::purge::Compactor::new(
-        config,
-        wal,
-        MemberFiles::from_config(config).wal,
-        retention,
-    );
+    let compactor =
+        consensus::purge::Compactor::new(config, wal, opened.network.space.clone(), retention);
     let purging = compactor.run(raft.clone(), applier.watch_snapshots());
     tasks::spawn_until("purge", stop_tasks.clone(), purging);
     let evicting = background::evict_caches(Arc::clone(hub), opened.wal.clone(), applier.clone());
@@ -248,6 +244,8 @@ fn run_monitors(opened: &OpenedMember, store: &Store, stop_tasks: &Shutdown, fat
     tasks::spawn_until("integrity", stop_tasks.clone(), corruption_check.run());
     let watching = watchdog::run(store.clone(), wal.clone(), applier.clone());
     tasks::spawn_until("watchdog", stop_tasks.clone(), watching);
+    let owning = space::run(store.clone(), wal.clone(), applier.clone());
+    tasks::spawn_until("disk-space", stop_tasks.clone(), owning);
     let scrubbing =
         scrub::run(store.clone(), wal.clone(), applier.clone(), network.retention.clone());
     tasks::spawn_until("scrub", stop_tasks.clone(), scrubbing);

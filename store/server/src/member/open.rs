@@ -15,6 +15,7 @@ use kijabi_machine::{Machine, Settings};
 
 use super::start_error::StartCause;
 use super::{data_dir, founding};
+use crate::base::disk_space::DiskSpace;
 use crate::base::identity::{self, Identity};
 use crate::base::ids::Term;
 use crate::base::machine_lock::MachineLock;
@@ -92,7 +93,8 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<OpenedMem
     ));
     let activity = PeerActivity::new(Arc::clone(&metrics));
     let task_group = BackgroundGroup::start("raft");
-    let (floor, checked) = check_files(&config, &files, &metrics)?;
+    let space = DiskSpace::new(config.wal_file_bytes);
+    let (floor, checked) = check_files(&config, &files, &metrics, space.clone())?;
     let (settings, started) = (Settings::default(), clock::now());
     let (home, state, machine) = open_state(&files, settings)?;
     let wal = files.open_wal(checked)?;
@@ -118,8 +120,13 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<OpenedMem
     }
     let peers =
         Peers::new(identity, Arc::clone(&dial), timeouts, activity, task_group.spawner().clone());
-    let network =
-        Network::new(peers.clone(), Arc::clone(&metrics), log.clone(), config.election_timeout);
+    let network = Network::new(
+        peers.clone(),
+        Arc::clone(&metrics),
+        log.clone(),
+        space,
+        config.election_timeout,
+    );
     if let Some(floor) = floor {
         network.restore_hard_state(floor.term, floor.last()).await?;
     }
@@ -159,6 +166,7 @@ fn check_files(
     config: &Config,
     files: &MemberFiles,
     metrics: &Arc<Metrics>,
+    space: DiskSpace,
 ) -> Result<(Option<HardStateFloor>, CheckedFiles), FilesError> {
     if config.force_new_cluster {
         files.check_not_repairing()?;
@@ -170,7 +178,10 @@ fn check_files(
     metrics.health.repairing.set(floor.is_some().into());
     metrics.health.damaged_copies.set(files.damaged_copies()?.len() as i64);
     let (metrics, segment_bytes) = (Arc::clone(metrics), config.wal_file_bytes);
-    let on_sync = Arc::new(move |bytes, took| metrics.synced(bytes, took));
+    let on_sync = Arc::new(move |bytes, took| {
+        metrics.synced(bytes, took);
+        space.wrote(bytes);
+    });
     let options = WalOptions { segment_bytes, on_sync, ..WalOptions::default() };
     let checked = files.check(options.clone())?;
     match files.check_wal_tail(&checked) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::router::Router;
+use crate::base::disk_space::DiskSpace;
 use crate::base::identity::Identity;
 use crate::base::ids::MemberId;
 use crate::base::machine_lock::MachineLock;
@@ -21,6 +22,7 @@ pub(crate) struct Node {
     pub(crate) machine: Arc<MachineLock>,
     pub(crate) raft_status: watch::Receiver<RaftStatus>,
     pub(crate) health: StorageHealth,
+    pub(crate) space: DiskSpace,
     pub(crate) election_timeout: Duration,
 }
 

@@ -13,6 +13,10 @@ const REQUIRE_LEADER: (&str, &str) = ("hasleader", "true");
 /// The metadata key of the client's API version.
 const CLIENT_API_VERSION: &str = "client-api-version";
 
+/// clientv3 repeats a write on another endpoint only after this text, which says that it had no
+/// effect.
+const TRY_ANOTHER: &str = "there is no connection available";
+
 /// Whether a learner may serve the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Learner {
@@ -28,6 +32,10 @@ pub(crate) fn admit(store: &Store, metadata: &MetadataMap, learner: Learner) -> 
     let raft_status = store.raft_status();
     if raft_status.is_learner && learner == Learner::Denied {
         return Err(EtcdError::NotSupportedForLearner.into());
+    }
+    // What a learner may serve needs no current log.
+    if learner == Learner::Denied && store.space().is_paused() && !store.is_leader() {
+        return Err(Status::unavailable(TRY_ANOTHER));
     }
     if let Some(version) = metadata.get(CLIENT_API_VERSION)
         && std::str::from_utf8(version.as_bytes()).is_err()

@@ -23,6 +23,7 @@ use crate::base::status::EtcdError;
 use crate::cluster::downgrade;
 use crate::config::ETCD_VERSION;
 use crate::maintenance::background::{self, DatabaseSize};
+use crate::maintenance::space;
 use crate::replication::consensus::Applier;
 use crate::replication::transfer;
 use crate::security::auth::Rpc;
@@ -48,6 +49,9 @@ impl MaintenanceService {
     }
 
     async fn defragment_backend(self) -> Result<(), Status> {
+        if !space::can_defragment(&self.store, &self.applier).await {
+            return Err(EtcdError::NoSpace.into());
+        }
         let state = self.applier.state();
         let (metrics, started) = (self.store.metrics(), clock::now());
         let path = self.store.config().data_dir.join("member/snap").display().to_string();

@@ -23,6 +23,7 @@ use prost::Message as _;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 pub(crate) use self::view::View;
+use crate::base::disk_space::{DiskSpace, Level};
 use crate::base::error::Error;
 use crate::base::ids::{LogIndex, MemberId, Term};
 use crate::base::limits::{
@@ -359,20 +360,27 @@ impl Store {
         &self.0.node.health
     }
 
+    /// The room on its disk.
+    pub(crate) fn space(&self) -> &DiskSpace {
+        &self.0.node.space
+    }
+
     /// The hashes of recent compactions.
     pub(crate) fn compaction_hashes(&self) -> &Arc<CompactionHashes> {
         &self.0.compaction_hashes
     }
 
-    /// The cluster's alarms, plus a local CORRUPT alarm if this member's data is damaged.
+    /// The cluster's alarms, plus local ones if this member's data is damaged or its disk is full.
     pub(crate) fn alarms(&self) -> Vec<pb::AlarmMember> {
         let mut alarms = self.0.node.machine.read().alarms();
-        let local = pb::AlarmMember {
-            member_id: self.0.node.member_id.0,
-            alarm: pb::AlarmType::Corrupt.into(),
-        };
-        if self.0.node.health.damage().is_some() && !alarms.contains(&local) {
-            alarms.push(local);
+        for (alarm, is_active) in [
+            (pb::AlarmType::Corrupt, self.0.node.health.damage().is_some()),
+            (pb::AlarmType::Nospace, self.space().level() >= Level::Full),
+        ] {
+            let local = pb::AlarmMember { member_id: self.0.node.member_id.0, alarm: alarm.into() };
+            if is_active && !alarms.contains(&local) {
+                alarms.push(local);
+            }
         }
         alarms
     }

@@ -22,10 +22,13 @@ const HEADROOM_DIVISOR: u64 = 16;
 /// Interval at which the leader checks for stale alarms.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Rejects a request that would exceed the quota, and raises the cluster-wide alarm if it is not
-/// active.
+/// Rejects a request for which the disks have no room. Also one that would exceed the quota, for
+/// which it raises the cluster-wide alarm.
 pub(crate) async fn check(store: &Store, request: &Request) -> Result<(), Error> {
     let cost = quota_cost(request);
+    if cost > 0 && store.space().refuses_writes() {
+        return Err(Error::Machine(MachineError::NoSpace));
+    }
     if cost == 0 || fits(store, cost) {
         return Ok(());
     }
@@ -61,9 +64,17 @@ async fn confirm_full(store: &Store, cost: u64) -> Result<(), Error> {
     }
     if matches!(caught_up, Ok(Ok(()))) && alarms(store).is_empty() {
         lines::no_space(store.config().quota_bytes, EtcdError::NoSpace.text());
-        store.propose_internal(alarm(AlarmAction::Activate, store.member_id())).await?;
+        raise(store, store.member_id()).await?;
     }
     no_space
+}
+
+/// Raises the alarm in the name of `member_id`, unless one is active.
+pub(crate) async fn raise(store: &Store, member_id: MemberId) -> Result<(), Error> {
+    if alarms(store).is_empty() {
+        store.propose_internal(alarm(AlarmAction::Activate, member_id)).await?;
+    }
+    Ok(())
 }
 
 /// The active NOSPACE alarms.
@@ -75,7 +86,8 @@ pub(crate) fn alarms(store: &Store) -> Vec<pb::AlarmMember> {
 
 /// On the leader, the alarms whose cause has gone. One known to be raised by a client stays.
 fn stale_alarms(store: &Store) -> Vec<pb::AlarmMember> {
-    let has_room = fits(store, store.config().quota_bytes / HEADROOM_DIVISOR);
+    let has_room = fits(store, store.config().quota_bytes / HEADROOM_DIVISOR)
+        && !store.space().refuses_writes();
     let mut stale = if store.is_leader() && has_room { alarms(store) } else { Vec::new() };
     stale.retain(|it| store.serializable().read().is_raised_by_member(it) != Some(false));
     stale

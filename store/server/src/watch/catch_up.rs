@@ -16,7 +16,6 @@ use tokio::task::JoinHandle;
 
 use super::range_set::RangeSet;
 use crate::base::machine_lock::MachineLock;
-use crate::base::read_view::Snapshot;
 use crate::hub::Hub;
 use crate::hub::encoded::{DeferredPrevKvs, EncodedRevision};
 use crate::hub::history_cache::HistoryBatch;
@@ -73,10 +72,10 @@ fn read(machine: &MachineLock, query: &HistoryQuery) -> Result<HistoryBatch, Sta
         None => scan(&*state, ranges, (from, *to), WATCH_CATCH_UP_BYTES_MAX)?,
     };
     let (plan, snapshot) = {
-        let machine = machine.read();
+        let (views, machine) = (machine.views(), machine.read());
         let plan = machine.plan_previous(if *prev_kv { &revisions } else { &[] });
         let is_large = plan.bytes() > WATCH_PREVIOUS_BYTES_MAX as u64;
-        (plan, is_large.then(|| Arc::new(Snapshot::take(machine.state()))))
+        (plan, is_large.then(|| Arc::new(views.take(machine.state()))))
     };
     let mut deferred = Vec::new();
     if let Some(snapshot) = snapshot {

@@ -8,6 +8,7 @@ mod catch_up;
 mod cluster;
 mod damage;
 mod defragment;
+mod disk_space;
 mod flags;
 mod flood;
 mod gateway;

@@ -29,7 +29,7 @@ pub fn draw(random: &mut StdRng, members: usize, episodes: u64) -> (Plan, Vec<St
         value_bytes: value_bytes as usize,
         segment_bytes,
         // As docs/guides/store-maintenance.md advises, where sixteen segments are 1 GiB.
-        disk_bytes: random.random_ratio(2, 3).then_some(5 * quota + 16 * segment_bytes),
+        disk_bytes: random.random_ratio(2, 3).then_some(3 * quota + 16 * segment_bytes),
         link_rate: random.random::<bool>().then(|| segment_bytes * random.random_range(5..50)),
         users: random.random_ratio(1, 3),
         steps: Vec::new(),
@@ -48,7 +48,11 @@ pub fn draw(random: &mut StdRng, members: usize, episodes: u64) -> (Plan, Vec<St
             1 => force(random, &order),
             2 => replace(random, &order),
             3 => [vec![off(random, order[0]), Write(5)], emptying(random, &order)].concat(),
-            4 => damage(random, &order),
+            4 => {
+                // A repair sets the damaged files aside, and this operator never deletes them.
+                plan.disk_bytes = plan.disk_bytes.map(|bytes| bytes + 2 * quota);
+                damage(random, &order)
+            }
             5 => scarcity(random, &order, &plan),
             6 => refounding(&order),
             _ => bursts(random, &order),

@@ -11,13 +11,12 @@ use std::time::Duration;
 use kijabi_base::clock::{self, Instant};
 use kijabi_base::tasks::{self, Shutdown};
 use kijabi_disk::fault::{Fault, Kind};
-use kijabi_disk::space;
 use kijabi_disk::wal::Wal;
 
+use crate::base::disk_space::Level;
 use crate::base::storage_health::{IO_ERROR_TIMEOUTS, ScrubResult};
 use crate::replication::consensus::{Applier, Retention};
 use crate::store::Store;
-use crate::store::files::MemberFiles;
 
 /// Delay of the first pass and interval of later ones, unless `--corrupt-check-time` is set.
 const INITIAL_DELAY: Duration = Duration::from_secs(60);
@@ -44,7 +43,7 @@ pub(crate) async fn run(store: Store, wal: Wal, applier: Applier, retention: Ret
         tokio::time::sleep(INTERVAL_MIN).await;
         let regular = async {
             tokio::time::sleep(due.saturating_duration_since(clock::now())).await;
-            let verified = scrub.verify_checkpoint(PAUSE).await.and(scrub.verify_wal(PAUSE).await);
+            let verified = scrub.verify_state().await.and(scrub.verify_wal(PAUSE).await);
             due = clock::now() + interval;
             verified
         };
@@ -118,20 +117,14 @@ impl Scrub {
         }
         // Without space for a new segment, rotating the WAL would stop the member, permanently if
         // it is the only one.
-        let directory = MemberFiles::from_config(self.store.config()).wal;
         if let Err(damaged) = &log
-            && space::available(&directory)
-                .is_some_and(|free| free < self.store.config().wal_file_bytes / 4)
+            && self.store.space().level() == Level::Exhausted
         {
             return damaged.clone();
         }
         // A checkpoint flushes, and a flush that meets a read error stops RocksDB's writes. So the
         // state is read as it is first.
-        let state = self.applier.state();
-        let read = match self
-            .run_throttled(Duration::ZERO, move |throttle| state.verify(throttle))
-            .await
-        {
+        let read = match self.verify_in_place().await {
             Ok(()) => self.verify_checkpoint(Duration::ZERO).await,
             failed => failed,
         };
@@ -143,6 +136,20 @@ impl Scrub {
             self.retention.discard(index);
         }
         read.map_or_else(classify, |()| ScrubResult::Healthy)
+    }
+
+    /// A checkpoint keeps the files that are replaced during the pass, so a short disk gets none.
+    async fn verify_state(&self) -> Result<(), Fault> {
+        tokio::select! {
+            biased;
+            () = self.store.space().reached(Level::Short) => self.verify_in_place().await,
+            verified = self.verify_checkpoint(PAUSE) => verified,
+        }
+    }
+
+    async fn verify_in_place(&self) -> Result<(), Fault> {
+        let state = self.applier.state();
+        self.run_throttled(Duration::ZERO, move |throttle| state.verify(throttle)).await
     }
 
     /// Reads the state through a checkpoint, since its own cache would hide what is on the disk.

@@ -167,6 +167,7 @@ impl Applier {
         self.state().write(&step.state).inspect_err(|error| machine.write_failed(error))?;
         let took = started.elapsed();
         self.0.hooks.observe_compaction(step.state.ops.len(), took);
+        self.0.machine.views().mark_outdated();
         Ok(Some((step.done, took)))
     }
 
@@ -198,7 +199,7 @@ impl Applier {
 
     /// A view of the current state.
     pub(crate) fn view(&self) -> read_view::Snapshot {
-        read_view::Snapshot::take(self.state())
+        self.0.machine.views().take(self.state())
     }
 
     /// The current state as a snapshot. The view carries its own applied index (APPLY-1).
@@ -245,6 +246,7 @@ impl Applier {
             );
             *current = machine;
             *inner.state.write() = state;
+            inner.machine.views().mark_outdated();
         }
         // Closing blocks on the disk.
         let closing = kijabi_base::tasks::blocking(move || drop(old));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use futures::{FutureExt as _, Stream, StreamExt as _};
+use futures::{FutureExt as _, Stream, StreamExt as _, TryFutureExt as _};
 use kijabi_proto::peer as pb;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -29,9 +29,10 @@ use super::log_store::LogStore;
 use super::pipeline::{CommitDelay, Inflights, Progress, RESPONSE_TIMEOUT, RequestStream};
 use super::retention::Retention;
 use super::rollback::Rollbacks;
+use crate::base::disk_space::DiskSpace;
 use crate::base::ids::{MemberId, Term};
 use crate::base::storage_health::{Stall, StorageHealth};
-use crate::replication::peer::client::{call, never_sent};
+use crate::replication::peer::client::{DISK_FULL, call, never_sent};
 use crate::replication::peer::wire::{self, Malformed};
 use crate::replication::peer::{Link, Peers, snapshot};
 use crate::replication::types::{LogId, Peer, TypeConfig, Vote, encode};
@@ -60,6 +61,7 @@ pub(crate) struct Network {
     pub(crate) rollbacks: Rollbacks,
     pub(crate) retention: Retention,
     pub(crate) health: StorageHealth,
+    pub(crate) space: DiskSpace,
 }
 
 /// What a connection is for.
@@ -97,6 +99,7 @@ impl Network {
         peers: Peers,
         metrics: Arc<Metrics>,
         log: LogStore,
+        space: DiskSpace,
         election_timeout: Duration,
     ) -> Self {
         Self {
@@ -109,6 +112,7 @@ impl Network {
             rollbacks: Rollbacks::default(),
             retention: Retention::default(),
             health: StorageHealth::default(),
+            space,
         }
     }
 
@@ -208,7 +212,15 @@ impl Connection {
         let message = wire::from_append(request)
             .map_err(|error| self.rpc_error(&Status::internal(error.to_string())))?;
         let started = kijabi_base::clock::now();
-        let response = call(timeout, self.link.control.heartbeat(message)).await;
+        let (mut message, space) = (tonic::Request::new(message), &self.network.space);
+        if space.refuses_writes() {
+            message.metadata_mut().insert(DISK_FULL, 1.into());
+        }
+        let target = self.target;
+        let sending = self.link.control.heartbeat(message).inspect_ok(|response| {
+            space.set_peer_full(target, response.metadata().contains_key(DISK_FULL));
+        });
+        let response = call(timeout, sending).await;
         let response = response.map_err(|status| {
             self.network.metrics.peers.heartbeat_failed();
             self.rpc_error(&status)
@@ -374,6 +386,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let space = &self.network.space;
+        if space.is_peer_full(self.target) && !space.refuses_writes() {
+            return Err(self.rpc_error(&Status::resource_exhausted("its disk is full")).into());
+        }
         let last_index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let transfer = self.network.retention.start_transfer(self.target, last_index);
         // Raft retries a dead member ten times a second, so probe it before opening the snapshot.

@@ -3,11 +3,8 @@
 //! Raft and etcd's flags count entries, but an entry here is a batch of up to a megabyte. So bytes
 //! bound the log too, and more tightly while the disk is low on space.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
-use kijabi_base::tasks;
-use kijabi_disk::space;
 use kijabi_disk::wal::Wal;
 use openraft::RaftMetrics;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
@@ -15,8 +12,9 @@ use tokio::sync::watch;
 
 use super::retention::Retention;
 use super::{Raft, TypeConfig};
+use crate::base::disk_space::{DiskSpace, Level};
 use crate::base::ids::{LogIndex, MemberId};
-use crate::base::limits::{LOG_BYTES_MAX, LOG_FREE_SEGMENTS_MIN};
+use crate::base::limits::LOG_BYTES_MAX;
 use crate::config::Config;
 
 /// The log is purged in steps of this many entries, since only whole segments are deleted anyway.
@@ -25,8 +23,10 @@ const BATCH_ENTRIES: u64 = 16;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Polling interval while the log grows quickly.
 const INTERVAL_BUSY: Duration = Duration::from_millis(100);
-/// Free space is measured this many times in each segment.
-const SPACE_CHECKS_PER_SEGMENT: u64 = 32;
+/// The log grows quickly if it gains a segment divided by this between two polls.
+const BUSY_DIVISOR: u64 = 32;
+/// On a short disk a segment is sealed at its size divided by this, so that it can be deleted early.
+const SEAL_DIVISOR: u64 = 4;
 
 /// Size limits of the log, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,46 +47,54 @@ impl Budget {
     }
 
     fn low_space(segment: u64) -> Self {
-        Self { snapshot: segment / 4, retained: 0, retained_max: segment }
+        Self { snapshot: segment, retained: 0, retained_max: segment }
     }
 }
 
 /// Log compaction of one member.
 pub(crate) struct Compactor {
     wal: Wal,
-    directory: PathBuf,
+    space: DiskSpace,
     retention: Retention,
     segment_bytes: u64,
     catch_up_entries: u64,
     normal: Budget,
     budget: Budget,
-    /// The log's last index when free space was measured.
-    measured_at: Option<u64>,
+    /// The log's last index when it was last found to have grown.
+    grown_at: LogIndex,
+    /// While the disk is short, the last index of the segment that was sealed last.
+    sealed: Option<LogIndex>,
     /// The last purge that Raft was asked for.
     requested: Option<u64>,
 }
 
 impl Compactor {
-    pub(crate) fn new(config: &Config, wal: Wal, directory: PathBuf, retention: Retention) -> Self {
+    pub(crate) fn new(config: &Config, wal: Wal, space: DiskSpace, retention: Retention) -> Self {
         let normal = Budget::for_quota(config.quota_bytes, config.wal_file_bytes);
         Self {
             wal,
-            directory,
+            space,
             retention,
             segment_bytes: config.wal_file_bytes,
             catch_up_entries: config.snapshot_catch_up_entries,
             normal,
             budget: normal,
-            measured_at: None,
+            grown_at: 0,
+            sealed: None,
             requested: None,
         }
     }
 
     /// `snapshots` yields the last index of each snapshot. Returns when Raft stops.
     pub(crate) async fn run(mut self, raft: Raft, mut snapshots: watch::Receiver<LogIndex>) {
-        let mut interval = INTERVAL_BUSY;
+        let (mut interval, mut level) = (INTERVAL_BUSY, Level::Ample);
         loop {
-            if let Ok(Ok(())) = tokio::time::timeout(interval, snapshots.changed()).await {
+            let has_new_snapshot = tokio::select! {
+                Ok(()) = snapshots.changed() => true,
+                () = self.space.left(level) => false,
+                () = tokio::time::sleep(interval) => false,
+            };
+            if has_new_snapshot {
                 // Raft's metrics show the snapshot slightly later.
                 let snapshot_index = Some(*snapshots.borrow_and_update());
                 let has_snapshot = |metrics: &RaftMetrics<TypeConfig>| {
@@ -95,7 +103,11 @@ impl Compactor {
                 let _ =
                     raft.wait(Some(INTERVAL)).metrics(has_snapshot, "the snapshot is known").await;
             }
-            interval = if self.update_budget().await {
+            level = self.space.level();
+            let is_short = level >= Level::Short;
+            self.budget =
+                if is_short { Budget::low_space(self.segment_bytes) } else { self.normal };
+            interval = if self.has_grown() || is_short {
                 INTERVAL_BUSY
             } else {
                 (2 * interval).min(INTERVAL)
@@ -115,30 +127,33 @@ impl Compactor {
                 self.retention.abort_streams(lagging.map(|(id, _)| *id).collect());
                 interval = INTERVAL_BUSY;
             }
+            // A flush or a new segment that fails would stop the member.
+            if level == Level::Exhausted {
+                continue;
+            }
             if self.is_snapshot_due(&metrics) && raft.trigger().snapshot().await.is_err() {
                 return;
             }
+            self.seal(is_short);
         }
     }
 
-    /// Adapts the budget to the free space if the log has grown. Returns whether the log grew.
-    async fn update_budget(&mut self) -> bool {
-        let segment = self.segment_bytes;
-        if self
-            .measured_at
-            .is_some_and(|at| self.wal.bytes_after(at) < segment / SPACE_CHECKS_PER_SEGMENT)
-        {
-            return false;
+    fn has_grown(&mut self) -> bool {
+        let has_grown = self.wal.bytes_after(self.grown_at) >= self.segment_bytes / BUSY_DIVISOR;
+        if has_grown {
+            self.grown_at = self.wal.last().map_or(0, |id| id.index);
         }
-        self.measured_at = self.wal.last().map(|id| id.index).or(Some(0));
-        let directory = self.directory.clone();
-        let free = tasks::blocking(move || space::available(&directory)).await.ok().flatten();
-        let is_low = free.is_some_and(|free| free < LOG_FREE_SEGMENTS_MIN * segment);
-        if is_low && self.budget == self.normal {
-            tracing::warn!(free, "the disk is low on space; keeping no log for members that lag");
+        has_grown
+    }
+
+    /// Only sealed segments can be deleted, and the first has all of its space preallocated.
+    fn seal(&mut self, is_short: bool) {
+        let is_due = |sealed| self.wal.bytes_after(sealed) >= self.segment_bytes / SEAL_DIVISOR;
+        if !is_short {
+            self.sealed = None;
+        } else if self.sealed.is_none_or(is_due) {
+            self.sealed = self.wal.rotate().ok();
         }
-        self.budget = if is_low { Budget::low_space(segment) } else { self.normal };
-        true
     }
 
     fn is_snapshot_due(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
@@ -146,7 +161,8 @@ impl Compactor {
         let applied = metrics.last_applied.map_or(0, |id| id.index);
         let bytes =
             self.wal.bytes_after(snapshot_index).saturating_sub(self.wal.bytes_after(applied));
-        bytes >= self.budget.snapshot || snapshot_index < applied.min(self.retention.discarded())
+        let unwanted = self.retention.discarded().max(self.sealed.unwrap_or(0));
+        bytes >= self.budget.snapshot || snapshot_index < applied.min(unwanted)
     }
 
     /// The last index that must be purged even if a follower needs it.

@@ -40,6 +40,7 @@ use self::entries::{AppendHandler, check_vote};
 pub(crate) use self::legacy::LegacySenders;
 use self::proposals::ProposalHandler;
 use self::unknown_senders::UnknownSenders;
+use crate::base::disk_space::Level;
 use crate::base::error::Error;
 use crate::base::fatal::Fatal;
 use crate::base::ids::{MemberId, Term};
@@ -55,7 +56,7 @@ use crate::replication::node::Node;
 use crate::replication::peer::AppendStreams;
 use crate::replication::peer::LeaderContact;
 use crate::replication::peer::admit::PeerRejection;
-use crate::replication::peer::client::DAMAGED;
+use crate::replication::peer::client::{DAMAGED, DISK_FULL};
 use crate::replication::peer::snapshot::{self, SnapshotReceiver};
 use crate::replication::peer::tunnel;
 use crate::replication::peer::wire::{self, Malformed};
@@ -66,6 +67,9 @@ use crate::telemetry::metrics::peers::Traffic;
 
 /// Timeout for the next part of a snapshot.
 const PART_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Why a follower takes no entries and no snapshot.
+const PAUSED: &str = "this member's disk is full";
 
 /// The service on the peer URLs. Clones share state.
 #[derive(Clone)]
@@ -240,6 +244,10 @@ impl Peer for PeerService {
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let leader = sender(&request)?;
+        let space = self.0.parts.node.space.clone();
+        if space.is_paused() {
+            return Err(Status::resource_exhausted(PAUSED));
+        }
         let incoming = AppendHandler {
             leader,
             contact: self.0.parts.contact.clone(),
@@ -250,6 +258,7 @@ impl Peer for PeerService {
         };
         let stop = self.0.parts.stop.clone();
         let requests = request.into_inner().take_until(async move { stop.wait().await });
+        let requests = requests.take_while(move |_| std::future::ready(!space.is_paused()));
         Ok(Response::new(Box::pin(incoming.serve(&self.0.raft, requests))))
     }
 
@@ -258,13 +267,20 @@ impl Peer for PeerService {
         request: Request<pb::AppendRequest>,
     ) -> Result<Response<pb::AppendResponse>, Status> {
         let leader = sender(&request)?;
+        let refuses_writes = request.metadata().contains_key(DISK_FULL);
         let rpc = wire::to_append(request.into_inner())?;
         check_vote(&rpc.vote, leader)?;
         if !rpc.entries.is_empty() {
             return Err(Malformed("a heartbeat with entries").into());
         }
         let response = self.0.raft.append_entries(rpc).await.map_err(stopped)?;
+        let space = &self.0.parts.node.space;
+        if !matches!(response, Err(AppendError::HigherVote(_))) {
+            space.set_refuses_writes(refuses_writes);
+        }
         match &response {
+            // It falls behind, so its clients must find it leaderless and move their watches.
+            Ok(_) if space.is_paused() => {}
             Ok(_) => self.0.parts.contact.record(leader),
             Err(AppendError::Conflict { log_id, .. }) => {
                 self.0.parts.rollbacks.record_lost(*log_id);
@@ -275,7 +291,11 @@ impl Peer for PeerService {
         if response.is_ok() && self.0.parts.node.health.stall() == Some(Stall::Log) {
             return Err(Status::unavailable(Stall::Log.to_string()));
         }
-        Ok(Response::new(wire::from_append_result(&response)))
+        let mut response = Response::new(wire::from_append_result(&response));
+        if space.level() >= Level::Full {
+            response.metadata_mut().insert(DISK_FULL, 1.into());
+        }
+        Ok(response)
     }
 
     async fn vote(
@@ -381,13 +401,24 @@ impl Peer for PeerService {
             let vote = Some(wire::from_vote(&current));
             return Ok(Response::new(pb::SnapshotResponse { vote }));
         }
+        let space = &self.0.parts.node.space;
+        // After this code, leaders of all versions wait before they try again.
+        if space.is_paused() {
+            return Err(Status::data_loss(PAUSED));
+        }
         tracing::info!(from = %format_args!("{leader:x}"), %meta, "receiving a snapshot");
         let receiving = self.0.parts.metrics.peers.receiving_snapshot(leader);
         let incoming = SnapshotReceiver::start(self.0.parts.applier.home().clone());
         let mut wants_more = true;
         while wants_more {
             match next_part(&mut parts).await? {
+                Some(Part::Data(_)) if space.is_paused() => {
+                    tracing::warn!("the snapshot does not fit on the disk");
+                    space.snapshot_did_not_fit();
+                    return Err(Status::data_loss(PAUSED));
+                }
                 Some(Part::Data(part)) => {
+                    space.wrote(part.len());
                     self.0.parts.contact.record(leader);
                     wants_more = incoming.push(part).await;
                 }

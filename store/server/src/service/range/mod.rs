@@ -265,7 +265,7 @@ impl RangeReader {
             ));
         }
         // Take the snapshot before unlocking, so that it matches the plan.
-        let snapshot = Arc::new(Snapshot::take(state));
+        let snapshot = Arc::new(self.machine.views().take(state));
         drop(machine);
         let largest = plans.iter().flat_map(|plan| plan.wire_sizes(0..plan.row_count())).max();
         let needed = plans.iter().map(RangePlan::memory_bytes).sum::<u64>()

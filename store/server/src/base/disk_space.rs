@@ -1,0 +1,185 @@
+//! How much room this member's disk has left, and what follows from it. Only
+//! `maintenance/space.rs` measures and decides; whatever takes space asks here.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use kijabi_base::clock::{self, Instant};
+use tokio::sync::{Notify, watch};
+
+use super::ids::MemberId;
+
+/// Free space is measured this many times in each segment of the log.
+const CHECKS_PER_SEGMENT: u64 = 32;
+/// How long a disk counts as full after a snapshot did not fit. The attempt itself leaves no trace.
+const SNAPSHOT_RETRY: Duration = Duration::from_secs(30);
+
+/// Each level adds to the measures of those before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Level {
+    #[default]
+    Ample,
+    /// The member keeps no log for followers, preallocates nothing, scrubs without a checkpoint,
+    /// and defragments after compactions.
+    Short,
+    /// It ends the views that pin compacted rows.
+    Scarce,
+    /// Its data must not grow: it leaves the writes to the others, or the cluster refuses them.
+    Full,
+    /// Not even a flush fits, so a follower takes no entries at all.
+    Exhausted,
+}
+
+#[derive(Debug, Default)]
+struct Status {
+    level: Level,
+    /// The leader has found that every quorum includes a full member.
+    refuses_writes: bool,
+    /// On the leader, the followers that last said they were full.
+    full_peers: BTreeSet<MemberId>,
+    full_until: Option<Instant>,
+}
+
+/// Clones share state.
+#[derive(Clone, Debug)]
+pub(crate) struct DiskSpace(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    status: watch::Sender<Status>,
+    /// Bytes that were written since the last measurement, and how many call for the next.
+    written: AtomicU64,
+    step: u64,
+    measurement_due: Notify,
+}
+
+impl DiskSpace {
+    pub(crate) fn new(segment_bytes: u64) -> Self {
+        Self(Arc::new(Inner {
+            status: watch::Sender::default(),
+            written: 0.into(),
+            step: segment_bytes / CHECKS_PER_SEGMENT,
+            measurement_due: Notify::new(),
+        }))
+    }
+
+    /// Counts bytes of the log or of a received snapshot, so that no burst outruns the measurements.
+    pub(crate) fn wrote(&self, bytes: usize) {
+        if self.0.written.fetch_add(bytes as u64, Relaxed) + bytes as u64 >= self.0.step {
+            self.0.written.store(0, Relaxed);
+            self.0.measurement_due.notify_one();
+        }
+    }
+
+    pub(crate) async fn measurement_due(&self) {
+        self.0.measurement_due.notified().await;
+    }
+
+    pub(crate) fn level(&self) -> Level {
+        self.0.status.borrow().level
+    }
+
+    /// Publishes a measurement, and returns the level that holds now.
+    pub(crate) fn set_level(&self, measured: Level) -> Level {
+        self.0.status.send_if_modified(|status| {
+            let is_held = status.full_until.is_some_and(|until| clock::now() < until);
+            let level = if is_held { measured.max(Level::Full) } else { measured };
+            std::mem::replace(&mut status.level, level) != level
+        });
+        self.level()
+    }
+
+    pub(crate) fn snapshot_did_not_fit(&self) {
+        self.0.status.send_modify(|status| status.full_until = Some(clock::now() + SNAPSHOT_RETRY));
+    }
+
+    /// Resolves while the level is at least `level`.
+    pub(crate) async fn reached(&self, level: Level) {
+        self.wait_for(|status| status.level >= level).await;
+    }
+
+    /// Resolves while the level is another than `level`.
+    pub(crate) async fn left(&self, level: Level) {
+        self.wait_for(|status| status.level != level).await;
+    }
+
+    /// Resolves while a member is known to be full, or writes are refused.
+    pub(crate) async fn any_full(&self) {
+        self.wait_for(|it| {
+            it.level >= Level::Full || it.refuses_writes || !it.full_peers.is_empty()
+        })
+        .await;
+    }
+
+    async fn wait_for(&self, condition: impl FnMut(&Status) -> bool) {
+        // It cannot fail, because `self` holds the sender.
+        let _ = self.0.status.subscribe().wait_for(condition).await;
+    }
+
+    /// Whether requests that add data fail with NOSPACE.
+    pub(crate) fn refuses_writes(&self) -> bool {
+        self.0.status.borrow().refuses_writes
+    }
+
+    /// The leader decides this, and tells its followers with each heartbeat.
+    pub(crate) fn set_refuses_writes(&self, refuses: bool) {
+        if self.refuses_writes() != refuses {
+            self.0.status.send_modify(|status| status.refuses_writes = refuses);
+        }
+    }
+
+    /// Whether this member, as a follower, takes no entries and no snapshot. A full one does while
+    /// writes are refused, because deletions and compactions need it for their quorum.
+    pub(crate) fn is_paused(&self) -> bool {
+        let status = self.0.status.borrow();
+        status.level == Level::Exhausted || (status.level == Level::Full && !status.refuses_writes)
+    }
+
+    pub(crate) fn is_peer_full(&self, peer: MemberId) -> bool {
+        self.0.status.borrow().full_peers.contains(&peer)
+    }
+
+    pub(crate) fn set_peer_full(&self, peer: MemberId, is_full: bool) {
+        if self.is_peer_full(peer) != is_full {
+            self.0.status.send_modify(|Status { full_peers, .. }| {
+                _ = if is_full { full_peers.insert(peer) } else { full_peers.remove(&peer) };
+            });
+        }
+    }
+
+    /// Forgets the reports of all peers for which `is_current` is false.
+    pub(crate) fn retain_peers(&self, is_current: impl Fn(MemberId) -> bool) {
+        self.0.status.send_if_modified(|status| {
+            status.full_peers.retain(|peer| is_current(*peer));
+            false
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_follower_takes_entries_only_while_writes_are_refused() {
+        let space = DiskSpace::new(1 << 20);
+        let is_paused = |level, refuses| {
+            space.set_level(level);
+            space.set_refuses_writes(refuses);
+            space.is_paused()
+        };
+        assert!(!is_paused(Level::Scarce, false) && !is_paused(Level::Full, true));
+        assert!(is_paused(Level::Full, false) && is_paused(Level::Exhausted, true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_snapshot_that_did_not_fit_is_not_tried_again_at_once() {
+        let space = DiskSpace::new(1 << 20);
+        space.snapshot_did_not_fit();
+        assert_eq!(space.set_level(Level::Ample), Level::Full);
+        tokio::time::sleep(SNAPSHOT_RETRY).await;
+        assert_eq!(space.set_level(Level::Ample), Level::Ample);
+    }
+}

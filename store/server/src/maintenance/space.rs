@@ -1,0 +1,269 @@
+//! The owner of disk space: measures it, sets the [`Level`], frees what it can, and on the leader
+//! decides whether the cluster takes writes.
+//!
+//! The file system is the only judge, so other programs count too. RocksDB's flushes and
+//! compactions cannot be postponed, and their space is set aside first.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use kijabi_base::clock::{self, Instant};
+use kijabi_base::tasks;
+use kijabi_disk::space;
+use kijabi_disk::state::WorkSpace;
+use kijabi_disk::wal::Wal;
+
+use crate::base::disk_space::Level;
+use crate::base::ids::{MemberId, Term};
+use crate::base::limits::LOG_FREE_SEGMENTS_MIN;
+use crate::replication::consensus::{Applier, MembershipView};
+use crate::replication::transfer;
+use crate::store::files::MemberFiles;
+use crate::store::{Store, quota};
+
+/// Between measurements while little is written.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// A view gets this long, so that ordinary reads never fail.
+const VIEW_GRACE: Duration = Duration::from_secs(5);
+/// Until the disk is full, a defragmentation is followed by a pause of this many times its duration.
+const DEFRAGMENT_PAUSE_FACTOR: u32 = 10;
+/// Election timeouts between attempts of a full leader to transfer leadership.
+const TRANSFER_COOLDOWN_TIMEOUTS: u32 = 5;
+
+/// Runs until the member stops.
+pub(crate) async fn run(store: Store, wal: Wal, applier: Applier) {
+    tokio::join!(measure(&store, &wal, &applier), reclaim(&store, &applier), admit_writes(&store));
+}
+
+/// The free bytes of the two directories, which may share a file system, and what RocksDB needs.
+#[derive(Clone, Copy, Debug)]
+struct Room {
+    log: u64,
+    state: u64,
+    flush: u64,
+    jobs: u64,
+}
+
+impl Room {
+    async fn measure(store: &Store, applier: &Applier) -> Option<Self> {
+        let (state, log) = (applier.state(), MemberFiles::from_config(store.config()).wal);
+        let is_short = store.space().level() >= Level::Short;
+        let measuring = tasks::blocking(move || {
+            let free = |path: PathBuf| space::available(&path).unwrap_or(u64::MAX);
+            let WorkSpace { flush, jobs, .. } = state.work_space().ok()?;
+            // Running jobs have taken a part of theirs already. Finding it out lists all files.
+            let jobs = jobs.saturating_sub(if is_short { state.unfinished_bytes() } else { 0 });
+            Some(Self { log: free(log), state: free(state.path().into()), flush, jobs })
+        });
+        measuring.await.ok().flatten()
+    }
+
+    /// A level ends only with half as much room again as it begins with.
+    fn level(self, segment: u64, before: Level) -> Level {
+        let after = |work: u64| self.log.min(self.state.saturating_sub(work));
+        let spare = after(self.flush + self.jobs);
+        let limits = [
+            (Level::Exhausted, after(self.flush), segment / 16),
+            // A short disk's log is purged after each quarter of a segment.
+            (Level::Full, spare, segment / 2),
+            (Level::Scarce, spare, 3 * segment / 2),
+            (Level::Short, spare, LOG_FREE_SEGMENTS_MIN * segment),
+        ];
+        let reached = limits.into_iter().find(|&(level, free, limit)| {
+            free < if before >= level { limit + limit / 2 } else { limit }
+        });
+        reached.map_or(Level::Ample, |(level, ..)| level)
+    }
+}
+
+async fn measure(store: &Store, wal: &Wal, applier: &Applier) {
+    let space = store.space();
+    loop {
+        if let Some(room) = Room::measure(store, applier).await {
+            let before = space.level();
+            let measured = room.level(store.config().wal_file_bytes, before);
+            // First, because the new level makes the log start a segment.
+            wal.set_preallocates(measured == Level::Ample);
+            let level = space.set_level(measured);
+            report(before, level, room.log.min(room.state));
+            if level >= Level::Scarce {
+                end_views(store).await;
+            }
+        }
+        let _ = tokio::time::timeout(INTERVAL, space.measurement_due()).await;
+    }
+}
+
+fn report(before: Level, level: Level, free: u64) {
+    let crossed = |limit| (before >= limit, level >= limit);
+    match (crossed(Level::Full), crossed(Level::Short)) {
+        ((false, true), _) => {
+            tracing::error!(free, "the disk is full; this member takes no more data")
+        }
+        ((true, false), _) => tracing::info!(free, "the disk has room again"),
+        (_, (false, true)) => {
+            tracing::warn!(free, "the disk is low on space; keeping no log for members that lag");
+        }
+        (_, (true, false)) => tracing::info!(free, "the disk is no longer low on space"),
+        _ => {}
+    }
+}
+
+async fn end_views(store: &Store) {
+    let machine = store.serializable().shared();
+    if machine.views().has_outdated()
+        && let Ok(views @ 1..) =
+            tasks::blocking(move || machine.views().end_outdated(VIEW_GRACE)).await
+    {
+        tracing::warn!(views, "ended slow reads, backups or transfers that kept compacted data");
+    }
+}
+
+/// Whether a defragmentation fits. It runs one job at a time, and writes only what is in use.
+pub(crate) async fn can_defragment(store: &Store, applier: &Applier) -> bool {
+    let output = store.node().machine.live_bytes().min(WorkSpace::JOB_BYTES_MAX);
+    let room = Room::measure(store, applier).await;
+    room.is_none_or(|room| room.state >= room.flush + room.jobs.min(output))
+}
+
+/// Defragments a short disk after a compaction. RocksDB itself frees deleted rows only as new ones
+/// arrive, and a full store gets none.
+async fn reclaim(store: &Store, applier: &Applier) {
+    let (space, mut reclaimed) = (store.space(), 0);
+    loop {
+        space.reached(Level::Short).await;
+        let compacted = store.serializable().read().compaction_finished();
+        // A job that meets damage stops all writes.
+        if compacted > reclaimed
+            && !store.node().machine.views().has_outdated()
+            && store.health().is_repair_source()
+            && can_defragment(store, applier).await
+        {
+            let (state, started) = (applier.state(), clock::now());
+            let _ = tasks::blocking(move || state.compact_files()).await;
+            reclaimed = compacted;
+            let took = started.elapsed();
+            tracing::info!(compacted, ?took, "defragmented, because the disk is low on space");
+            let _ =
+                tokio::time::timeout(DEFRAGMENT_PAUSE_FACTOR * took, space.reached(Level::Full))
+                    .await;
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// What a leader does about full disks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Accept,
+    /// It is full itself, and this voter belongs to a quorum with room.
+    HandOver(MemberId),
+    /// No quorum has room, and this voter is one that lacks it.
+    Refuse(MemberId),
+}
+
+/// `active` are the voters that respond, including the `leader`, those that lag most first.
+fn judge(
+    leader: MemberId,
+    voters: usize,
+    active: &[MemberId],
+    is_full: impl Fn(MemberId) -> bool,
+) -> Verdict {
+    let (full, with_room): (Vec<MemberId>, Vec<MemberId>) =
+        active.iter().partition(|id| is_full(**id));
+    match (full.last(), with_room.last()) {
+        (Some(id), _) if with_room.len() <= voters / 2 => Verdict::Refuse(*id),
+        (_, Some(id)) if full.contains(&leader) => Verdict::HandOver(*id),
+        _ => Verdict::Accept,
+    }
+}
+
+/// On the leader, refuses writes while they could not be committed without a full member.
+async fn admit_writes(store: &Store) {
+    let (space, local_id) = (store.space(), store.member_id());
+    let timeout = store.config().election_timeout;
+    let mut next_transfer: Option<Instant> = None;
+    let mut term = (Term(0), clock::now());
+    loop {
+        space.any_full().await;
+        let view = MembershipView::current(store.router().raft());
+        space.retain_peers(|id| view.is_leader && view.peers.contains_key(&id));
+        if term.0 != view.term || !view.is_leader {
+            term = (view.term, clock::now());
+        }
+        // A new leader has not heard from all of its followers yet.
+        let is_new = term.1.elapsed() < timeout;
+        let mut active: Vec<MemberId> = view.voters.iter().copied().collect();
+        active.retain(|id| *id == local_id || is_new || view.is_active(*id, timeout));
+        active.sort_by_key(|id| (*id == local_id, view.matched.get(id).copied()));
+        let is_full =
+            |id| if id == local_id { space.level() >= Level::Full } else { space.is_peer_full(id) };
+        match judge(local_id, view.voters.len(), &active, is_full) {
+            _ if !view.is_leader => {}
+            Verdict::Accept if is_new => {}
+            Verdict::Accept => accept(store).await,
+            Verdict::HandOver(target) if next_transfer.is_none_or(|at| clock::now() >= at) => {
+                let to = format!("{target:x}");
+                tracing::warn!(to, why = "the disk is full", "giving up leadership");
+                if transfer::transfer_to(store.node(), target, timeout).await.is_err() {
+                    next_transfer = Some(clock::now() + TRANSFER_COOLDOWN_TIMEOUTS * timeout);
+                }
+            }
+            Verdict::HandOver(_) => refuse(store, local_id).await,
+            Verdict::Refuse(full) => refuse(store, full).await,
+        }
+        tokio::time::sleep(store.config().heartbeat_interval).await;
+    }
+}
+
+async fn refuse(store: &Store, full: MemberId) {
+    if !store.space().refuses_writes() {
+        let member = format!("{full:x}");
+        tracing::error!(member, "a full disk leaves no quorum with room; refusing writes");
+        store.space().set_refuses_writes(true);
+    }
+    // The alarm tells operators, and stops the writes that come through older members.
+    if let Err(error) = quota::raise(store, full).await {
+        tracing::warn!(%error, "cannot raise the NOSPACE alarm");
+    }
+}
+
+async fn accept(store: &Store) {
+    if store.space().refuses_writes() {
+        tracing::info!("a quorum has room on its disks again");
+        store.space().set_refuses_writes(false);
+        quota::disarm_if_free(store).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn levels_leave_room_for_rocksdb_and_end_later_than_they_begin() {
+        use Level::{Ample, Exhausted, Full, Scarce, Short};
+        let level = |log, state, before| Room { log, state, flush: 16, jobs: 64 }.level(64, before);
+        let falling = [336, 335, 175, 111, 19].map(|free| level(free, free, Ample));
+        assert_eq!(falling, [Ample, Short, Scarce, Full, Exhausted]);
+        let rising = [21, 127, 223, 463, 464].map(|free| level(free, free, Exhausted));
+        assert_eq!(rising, [Exhausted, Full, Scarce, Short, Ample]);
+        // RocksDB needs nothing of a disk that has only the log.
+        assert_eq!([40, 31].map(|log| level(log, u64::MAX, Ample)), [Scarce, Full]);
+    }
+
+    #[test]
+    fn writes_are_refused_only_if_every_quorum_has_a_full_member() {
+        let verdict = |voters, active: &[u64], full: &[u64]| {
+            let active: Vec<_> = active.iter().copied().map(MemberId).collect();
+            judge(MemberId(1), voters, &active, |id| full.contains(&id.0))
+        };
+        assert_eq!(verdict(1, &[1], &[1]), Verdict::Refuse(MemberId(1)));
+        assert_eq!(verdict(3, &[3, 2, 1], &[3]), Verdict::Accept);
+        assert_eq!(verdict(3, &[3, 2, 1], &[1]), Verdict::HandOver(MemberId(2)));
+        assert_eq!(verdict(3, &[3, 2, 1], &[2, 3]), Verdict::Refuse(MemberId(2)));
+        assert_eq!(verdict(3, &[3, 1], &[3]), Verdict::Refuse(MemberId(3)), "2 is down");
+        assert_eq!(verdict(3, &[1], &[3]), Verdict::Accept, "the lack is one of members");
+        assert_eq!(verdict(5, &[5, 4, 3, 2, 1], &[4, 5]), Verdict::Accept);
+    }
+}

@@ -1,0 +1,133 @@
+//! Members on small disks: they refuse writes instead of stopping, and recover by themselves.
+
+#![allow(clippy::unwrap_used, reason = "a test may")]
+
+use std::process::Command;
+
+use etcd_client::{Client, DeleteOptions, GetOptions};
+
+use crate::damage::random_bytes;
+use crate::support::{Cluster, eventually};
+
+const VALUE_BYTES: usize = 100_000;
+const NO_SPACE: &str = "database space exceeded";
+
+/// A file system of a given size, unmounted when dropped.
+struct Disk(tempfile::TempDir);
+
+impl Disk {
+    fn new() -> Self {
+        let disk = Self(tempfile::tempdir().unwrap());
+        disk.mount("size=24m");
+        disk
+    }
+
+    fn mount(&self, options: &str) {
+        let mut command = Command::new("mount");
+        command.args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(self.0.path());
+        assert!(command.status().unwrap().success());
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("--lazy").arg(self.0.path()).status();
+    }
+}
+
+/// The first members get the `disks`.
+async fn start(size: usize, disks: &[Disk]) -> Cluster {
+    Cluster::start_with(size, |config| {
+        config.wal_file_bytes = 2 << 20;
+        if let Some(disk) = disks.get(config.name[1..].parse::<usize>().unwrap()) {
+            config.data_dir = disk.0.path().join("data");
+        }
+    })
+    .await
+}
+
+async fn put(client: &mut Client, number: usize) -> Result<(), String> {
+    let put = client.put(format!("k{number}"), random_bytes(VALUE_BYTES), None).await;
+    put.map(drop).map_err(|error| error.to_string())
+}
+
+async fn count(cluster: &Cluster, member: usize) -> Option<usize> {
+    let options = Some(GetOptions::new().with_prefix().with_count_only());
+    cluster.client(member).await.get("k", options).await.ok()?.count().try_into().ok()
+}
+
+async fn reports_no_space(cluster: &Cluster, member: usize) -> bool {
+    let status = cluster.client(member).await.status().await.unwrap();
+    status.errors().iter().any(|error| error.contains("NOSPACE"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn full_disks_refuse_puts_until_keys_are_deleted_and_compacted() {
+    for size in [1, 3] {
+        let disks: Vec<Disk> = (0..size).map(|_| Disk::new()).collect();
+        let cluster = start(size, &disks).await;
+        let mut acknowledged = 0;
+        // Leadership may move meanwhile, which fails a write in another way.
+        for number in 0..1_000 {
+            match put(&mut cluster.client(number % size).await, acknowledged).await {
+                Ok(()) => acknowledged += 1,
+                Err(error) if error.contains(NO_SPACE) => break,
+                Err(_) => {}
+            }
+        }
+        assert!((60..200).contains(&acknowledged), "{acknowledged} values fit");
+        eventually("the alarm", || reports_no_space(&cluster, 0)).await;
+        eventually("a read", || async { count(&cluster, 0).await >= Some(acknowledged) }).await;
+        eventually("a deletion and a compaction", || async {
+            let mut client = cluster.client(0).await;
+            let all = Some(DeleteOptions::new().with_prefix());
+            let Ok(deleted) = client.delete("k", all).await else { return false };
+            client.compact(deleted.header().unwrap().revision(), None).await.is_ok()
+        })
+        .await;
+        for member in 0..size {
+            eventually("a put", || async {
+                put(&mut cluster.client(member).await, 0).await.is_ok()
+            })
+            .await;
+            eventually("no alarm", || async { !reports_no_space(&cluster, member).await }).await;
+        }
+        cluster.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn one_full_member_leaves_the_writes_to_the_others_and_catches_up() {
+    let disks = [Disk::new()];
+    let mut cluster = start(3, &disks).await;
+    let id = cluster.client(0).await.status().await.unwrap().header().unwrap().member_id();
+    cluster.client(cluster.leader().await).await.move_leader(id).await.unwrap();
+    // More than its disk holds.
+    for number in 0..300 {
+        eventually("a put", || async {
+            let result = put(&mut cluster.client(1).await, number).await;
+            result.inspect_err(|error| assert!(!error.contains(NO_SPACE), "{error}")).is_ok()
+        })
+        .await;
+    }
+    assert!(reports_no_space(&cluster, 0).await && !reports_no_space(&cluster, 1).await);
+    let mut full = cluster.client(0).await;
+    full.get("k0", Some(GetOptions::new().with_serializable())).await.unwrap();
+    let refusal = put(&mut full, 0).await.unwrap_err();
+    assert!(refusal.contains("there is no connection available"), "{refusal}");
+
+    // Now the quorum needs it.
+    cluster.stop(2).await;
+    eventually("a refusal", || async {
+        let mut client = cluster.client(1).await;
+        let answer = tokio::time::timeout(cluster.configs[1].election_timeout, put(&mut client, 0));
+        matches!(answer.await, Ok(Err(error)) if error.contains(NO_SPACE))
+    })
+    .await;
+    disks[0].mount("remount,size=200m");
+    eventually("a put", || async { put(&mut cluster.client(0).await, 0).await.is_ok() }).await;
+    assert_eq!(count(&cluster, 0).await, Some(300));
+    cluster.shutdown().await;
+}
