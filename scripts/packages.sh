@@ -18,6 +18,7 @@ packages() {
         build) echo build-essential pkg-config libclang-dev protobuf-compiler libprotobuf-dev xz-utils ca-certificates tzdata ;;
         node) echo containerd runc containernetworking-plugins nftables iptables iproute2 busybox e2fsprogs curl ;;
         kubectl) echo kubernetes-client ;;
+        etcd) echo etcd-server etcd-client ;;
         run) packages node; packages kubectl ;;
         registry) echo docker-registry ;;
         pip) echo python3 python3-pip ;;
