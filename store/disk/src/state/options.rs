@@ -6,9 +6,12 @@ use super::sizing::SIZES;
 
 /// Dirty bytes of a file after which writeback starts.
 const SYNC_BYTES: u64 = 1 << 20;
-/// The input of one compaction. Its files stay until all of its output is written, so a job needs
-/// this much free space, however large the state is.
-pub(super) const JOB_BYTES_MAX: u64 = 64 << 20;
+/// The size of a file, and the input of a compaction, that RocksDB aims at.
+const FILE_BYTES: u64 = 16 << 20;
+const JOB_BYTES: u64 = 64 << 20;
+/// A job takes whole files, so it may exceed its size by one at each end. They stay until all of its
+/// output is written, so it needs this much free space, however large the state is.
+pub(super) const JOB_BYTES_MAX: u64 = JOB_BYTES + 2 * FILE_BYTES;
 
 pub(super) fn database_options() -> Options {
     let mut options = Options::default();
@@ -46,9 +49,8 @@ pub(super) fn family_options(cache: &Cache) -> Options {
         .expect("the pinned RocksDB has this option");
     options.set_block_based_table_factory(&blocks);
     options.set_compression_type(DBCompressionType::Lz4);
-    // A job takes whole files, so they must be well below its limit.
-    options.set_target_file_size_base(JOB_BYTES_MAX / 4);
-    options.set_max_compaction_bytes(JOB_BYTES_MAX);
+    options.set_target_file_size_base(FILE_BYTES);
+    options.set_max_compaction_bytes(JOB_BYTES);
     options.set_write_buffer_size(SIZES.write_buffer_bytes);
     options.set_max_write_buffer_number(3);
     // Keep the base level small: deletions make each new file overlap all of it, forcing a rewrite.
