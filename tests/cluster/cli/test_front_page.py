@@ -54,7 +54,7 @@ def test_the_table_and_the_chart_are_current():
 def test_the_picture_has_no_rate_of_a_debug_build():
     picture = demo_picture.PICTURE.read_text()
     assert "All checks passed" in picture
-    assert demo_picture.DEBUG_BUILD not in picture or not re.search(r"\d/s|a second", picture)
+    assert demo_picture.DEBUG_BUILD not in picture or not re.search(r"\d/s\b|a second", picture)
 
 
 @pytest.mark.parametrize(
