@@ -249,7 +249,7 @@ fn of_member(member: &Member, has_quorum: bool, settings: Option<&Settings>) -> 
     let raise = "raise quota-backend-bytes under store-args in machine.yaml";
     if status.alarms.iter().any(|alarm| alarm == "NOSPACE") {
         let remedy = format!(
-            "delete objects, and it ends by itself; or {raise}, restart, and `etcdctl alarm disarm`"
+            "delete objects or free its disk, and it ends by itself; or {raise}, restart, and `etcdctl alarm disarm`"
         );
         problem(Critical, &alarms, &remedy)
     } else if !status.alarms.is_empty() {

@@ -64,7 +64,7 @@ impl Room {
         let spare = after(self.flush + self.jobs);
         let limits = [
             (Level::Exhausted, after(self.flush), segment / 16),
-            // A short disk's log is purged after each quarter of a segment.
+            // Room for the deletions and compactions that free the disk.
             (Level::Full, spare, segment / 2),
             (Level::Scarce, spare, 3 * segment / 2),
             (Level::Short, spare, LOG_FREE_SEGMENTS_MIN * segment),
@@ -102,7 +102,10 @@ fn report(before: Level, level: Level, free: u64) {
         }
         ((true, false), _) => tracing::info!(free, "the disk has room again"),
         (_, (false, true)) => {
-            tracing::warn!(free, "the disk is low on space; keeping no log for members that lag");
+            tracing::warn!(
+                free,
+                "the disk is low on space; keeping little log for members that lag"
+            );
         }
         (_, (true, false)) => tracing::info!(free, "the disk is no longer low on space"),
         _ => {}
@@ -158,13 +161,17 @@ enum Verdict {
     Accept,
     /// It is full itself, and this voter belongs to a quorum with room.
     HandOver(MemberId),
-    /// No quorum has room, and this voter is one that lacks it.
+    /// The cluster cannot go on without this full voter.
     Refuse(MemberId),
 }
 
 /// `active` are the voters that respond, including the `leader`, those that lag most first.
+///
+/// A leader that `is_short` cannot keep the log for a paused follower. That one would then need a
+/// snapshot, for which it has no room, so it could not even learn of deletions.
 fn judge(
     leader: MemberId,
+    is_short: bool,
     voters: usize,
     active: &[MemberId],
     is_full: impl Fn(MemberId) -> bool,
@@ -174,6 +181,7 @@ fn judge(
     match (full.last(), with_room.last()) {
         (Some(id), _) if with_room.len() <= voters / 2 => Verdict::Refuse(*id),
         (_, Some(id)) if full.contains(&leader) => Verdict::HandOver(*id),
+        (Some(id), _) if is_short => Verdict::Refuse(*id),
         _ => Verdict::Accept,
     }
 }
@@ -198,7 +206,7 @@ async fn admit_writes(store: &Store) {
         active.sort_by_key(|id| (*id == local_id, view.matched.get(id).copied()));
         let is_full =
             |id| if id == local_id { space.level() >= Level::Full } else { space.is_peer_full(id) };
-        match judge(local_id, view.voters.len(), &active, is_full) {
+        match judge(local_id, space.level() >= Level::Short, view.voters.len(), &active, is_full) {
             _ if !view.is_leader => {}
             Verdict::Accept if is_new => {}
             Verdict::Accept => accept(store).await,
@@ -219,7 +227,10 @@ async fn admit_writes(store: &Store) {
 async fn refuse(store: &Store, full: MemberId) {
     if !store.space().refuses_writes() {
         let member = format!("{full:x}");
-        tracing::error!(member, "a full disk leaves no quorum with room; refusing writes");
+        tracing::error!(
+            member,
+            "a disk is full, and the others lack the room to go on; refusing writes"
+        );
         store.space().set_refuses_writes(true);
     }
     // The alarm tells operators, and stops the writes that come through older members.
@@ -256,7 +267,7 @@ mod tests {
     fn writes_are_refused_only_if_every_quorum_has_a_full_member() {
         let verdict = |voters, active: &[u64], full: &[u64]| {
             let active: Vec<_> = active.iter().copied().map(MemberId).collect();
-            judge(MemberId(1), voters, &active, |id| full.contains(&id.0))
+            judge(MemberId(1), false, voters, &active, |id| full.contains(&id.0))
         };
         assert_eq!(verdict(1, &[1], &[1]), Verdict::Refuse(MemberId(1)));
         assert_eq!(verdict(3, &[3, 2, 1], &[3]), Verdict::Accept);
@@ -265,5 +276,14 @@ mod tests {
         assert_eq!(verdict(3, &[3, 1], &[3]), Verdict::Refuse(MemberId(3)), "2 is down");
         assert_eq!(verdict(3, &[1], &[3]), Verdict::Accept, "the lack is one of members");
         assert_eq!(verdict(5, &[5, 4, 3, 2, 1], &[4, 5]), Verdict::Accept);
+    }
+
+    #[test]
+    fn a_leader_with_a_short_disk_leaves_no_full_follower_behind() {
+        let active = [3, 2, 1].map(MemberId);
+        let verdict = |full| judge(MemberId(1), true, 3, &active, |id| id.0 == full);
+        assert_eq!(verdict(3), Verdict::Refuse(MemberId(3)));
+        assert_eq!(verdict(1), Verdict::HandOver(MemberId(2)));
+        assert_eq!(verdict(0), Verdict::Accept);
     }
 }

@@ -56,6 +56,16 @@ async fn count(cluster: &Cluster, member: usize) -> Option<usize> {
     cluster.client(member).await.get("k", options).await.ok()?.count().try_into().ok()
 }
 
+async fn delete_and_compact(cluster: &Cluster) {
+    eventually("a deletion and a compaction", || async {
+        let mut client = cluster.client(0).await;
+        let all = Some(DeleteOptions::new().with_prefix());
+        let Ok(deleted) = client.delete("k", all).await else { return false };
+        client.compact(deleted.header().unwrap().revision(), None).await.is_ok()
+    })
+    .await;
+}
+
 async fn reports_no_space(cluster: &Cluster, member: usize) -> bool {
     let status = cluster.client(member).await.status().await.unwrap();
     status.errors().iter().any(|error| error.contains("NOSPACE"))
@@ -79,13 +89,7 @@ async fn full_disks_refuse_puts_until_keys_are_deleted_and_compacted() {
         assert!((60..200).contains(&acknowledged), "{acknowledged} values fit");
         eventually("the alarm", || reports_no_space(&cluster, 0)).await;
         eventually("a read", || async { count(&cluster, 0).await >= Some(acknowledged) }).await;
-        eventually("a deletion and a compaction", || async {
-            let mut client = cluster.client(0).await;
-            let all = Some(DeleteOptions::new().with_prefix());
-            let Ok(deleted) = client.delete("k", all).await else { return false };
-            client.compact(deleted.header().unwrap().revision(), None).await.is_ok()
-        })
-        .await;
+        delete_and_compact(&cluster).await;
         for member in 0..size {
             eventually("a put", || async {
                 put(&mut cluster.client(member).await, 0).await.is_ok()
@@ -95,6 +99,23 @@ async fn full_disks_refuse_puts_until_keys_are_deleted_and_compacted() {
         }
         cluster.shutdown().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn the_member_with_the_smallest_of_three_short_disks_is_freed_by_deletions() {
+    let disks = [Disk::new(), Disk::new(), Disk::new()];
+    disks[0].mount("remount,size=21m");
+    let cluster = start(3, &disks).await;
+    for number in 0..1_000 {
+        if put(&mut cluster.client(1).await, number).await.is_err_and(|it| it.contains(NO_SPACE)) {
+            break;
+        }
+    }
+    eventually("the alarm", || reports_no_space(&cluster, 1)).await;
+    delete_and_compact(&cluster).await;
+    eventually("a put", || async { put(&mut cluster.client(0).await, 0).await.is_ok() }).await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -213,9 +213,7 @@ impl Connection {
             .map_err(|error| self.rpc_error(&Status::internal(error.to_string())))?;
         let started = kijabi_base::clock::now();
         let (mut message, space) = (tonic::Request::new(message), &self.network.space);
-        if space.refuses_writes() {
-            message.metadata_mut().insert(DISK_FULL, 1.into());
-        }
+        message.metadata_mut().insert(DISK_FULL, u16::from(space.refuses_writes()).into());
         let target = self.target;
         let sending = self.link.control.heartbeat(message).inspect_ok(|response| {
             space.set_peer_full(target, response.metadata().contains_key(DISK_FULL));

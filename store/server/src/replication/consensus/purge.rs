@@ -11,7 +11,7 @@ use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
 
 use super::retention::Retention;
-use super::{Raft, TypeConfig};
+use super::{MembershipView, Raft, TypeConfig};
 use crate::base::disk_space::{DiskSpace, Level};
 use crate::base::ids::{LogIndex, MemberId};
 use crate::base::limits::LOG_BYTES_MAX;
@@ -27,6 +27,8 @@ const INTERVAL_BUSY: Duration = Duration::from_millis(100);
 const BUSY_DIVISOR: u64 = 32;
 /// On a short disk a segment is sealed at its size divided by this, so that it can be deleted early.
 const SEAL_DIVISOR: u64 = 4;
+/// The same on a scarce one, where the log and its unflushed rows could otherwise keep it full.
+const SEAL_DIVISOR_SCARCE: u64 = 32;
 
 /// Size limits of the log, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +60,8 @@ pub(crate) struct Compactor {
     retention: Retention,
     segment_bytes: u64,
     catch_up_entries: u64,
+    /// The election timeout.
+    timeout: Duration,
     normal: Budget,
     budget: Budget,
     /// The log's last index when it was last found to have grown.
@@ -77,6 +81,7 @@ impl Compactor {
             retention,
             segment_bytes: config.wal_file_bytes,
             catch_up_entries: config.snapshot_catch_up_entries,
+            timeout: config.election_timeout,
             normal,
             budget: normal,
             grown_at: 0,
@@ -134,7 +139,7 @@ impl Compactor {
             if self.is_snapshot_due(&metrics) && raft.trigger().snapshot().await.is_err() {
                 return;
             }
-            self.seal(is_short);
+            self.seal(level);
         }
     }
 
@@ -147,9 +152,10 @@ impl Compactor {
     }
 
     /// Only sealed segments can be deleted, and the first has all of its space preallocated.
-    fn seal(&mut self, is_short: bool) {
-        let is_due = |sealed| self.wal.bytes_after(sealed) >= self.segment_bytes / SEAL_DIVISOR;
-        if !is_short {
+    fn seal(&mut self, level: Level) {
+        let divisor = if level >= Level::Scarce { SEAL_DIVISOR_SCARCE } else { SEAL_DIVISOR };
+        let is_due = |sealed| self.wal.bytes_after(sealed) >= self.segment_bytes / divisor;
+        if level < Level::Short {
             self.sealed = None;
         } else if self.sealed.is_none_or(is_due) {
             self.sealed = self.wal.rotate().ok();
@@ -169,6 +175,17 @@ impl Compactor {
     fn overdue_index(&self) -> Option<LogIndex> {
         let discarded = Some(self.retention.discarded()).filter(|index| *index > 0);
         self.wal.last_beyond(self.budget.retained_max).max(discarded)
+    }
+
+    /// What all followers that respond have, if the disk is short. Theirs are probably short as well,
+    /// so the snapshot that they would need instead of the log might never fit.
+    fn matched_by_responding(&self, metrics: &RaftMetrics<TypeConfig>) -> LogIndex {
+        if self.space.level() < Level::Short {
+            return LogIndex::MAX;
+        }
+        let view = MembershipView::from_metrics(metrics);
+        let responding = view.matched.iter().filter(|(id, _)| view.is_active(**id, self.timeout));
+        responding.map(|(_, index)| *index).min().unwrap_or(LogIndex::MAX)
     }
 
     /// The last entry to purge now, if any.
@@ -192,6 +209,7 @@ impl Compactor {
             .max(self.wal.last_beyond(self.budget.retained));
         let up_to = target
             .min(Some(self.retention.purgeable_index(matched)))
+            .min(Some(self.matched_by_responding(metrics)))
             .max(self.overdue_index())?
             .min(snapshot);
         let is_urgent = self.budget != self.normal || self.overdue_index() >= Some(first);

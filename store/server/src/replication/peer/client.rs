@@ -408,8 +408,8 @@ impl Link {
 
 /// A header of a pre-vote's response: the member cannot read all its files, though it can vote.
 pub(crate) const DAMAGED: &str = "x-kijabi-damaged";
-/// Metadata of a heartbeat: the leader refuses writes for lack of disk space. In its response: the
-/// follower's disk is full.
+/// Metadata of a heartbeat: 1 if the leader refuses writes for lack of disk space, or else 0. In its
+/// response: the follower's disk is full.
 pub(crate) const DISK_FULL: &str = "x-kijabi-disk-full";
 
 /// The result of [`Link::raft_position`].

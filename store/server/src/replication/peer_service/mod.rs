@@ -267,7 +267,7 @@ impl Peer for PeerService {
         request: Request<pb::AppendRequest>,
     ) -> Result<Response<pb::AppendResponse>, Status> {
         let leader = sender(&request)?;
-        let refuses_writes = request.metadata().contains_key(DISK_FULL);
+        let refuses_writes = request.metadata().get(DISK_FULL).map(|it| it == "1");
         let rpc = wire::to_append(request.into_inner())?;
         check_vote(&rpc.vote, leader)?;
         if !rpc.entries.is_empty() {
@@ -276,7 +276,8 @@ impl Peer for PeerService {
         let response = self.0.raft.append_entries(rpc).await.map_err(stopped)?;
         let space = &self.0.parts.node.space;
         if !matches!(response, Err(AppendError::HigherVote(_))) {
-            space.set_refuses_writes(refuses_writes);
+            // An older leader would never let a paused member take the deletions that free it.
+            space.set_refuses_writes(refuses_writes.unwrap_or(space.level() >= Level::Full));
         }
         match &response {
             // It falls behind, so its clients must find it leaderless and move their watches.
