@@ -92,12 +92,7 @@ pub async fn run_with_add_ons(
     start_eviction_and_rotation(&shared, &paths, &shutdown);
     manage_host(&config, &shared, &shutdown);
     start_volume_managers(&config, &shared, &paths, &shutdown);
-    let canary = crate::pod::canary::run(shared.clone(), config.owns_network());
-    tasks::spawn_until("sandbox-canary", shutdown.clone(), canary);
-    // A restart of the agent is no evidence that pods start again.
-    if let Some(why) = status::sandbox_failure(&node) {
-        shared.host.sandboxes.restore(why);
-    }
+    start_canary(&config, &shared, status::sandbox_failure(&node), &shutdown);
     // The heartbeat does not wait for the network, so that it can report what is missing.
     let (heart, beating) = (heartbeat, shutdown.clone());
     let heart = tasks::spawn("heartbeat", async move { heart.run(beating).await });
@@ -115,6 +110,15 @@ pub async fn run_with_add_ons(
     pods.await.map_err(|error| Error::config(format!("the pod dispatcher failed: {error}")))?;
     let _ = tokio::join!(heart, proxy, cri.pause_starts());
     Ok(())
+}
+
+/// `failure` is what the Node last reported: a restart of the agent is no evidence that pods start again.
+fn start_canary(config: &Config, shared: &Arc<Shared>, failure: Option<&str>, shutdown: &Shutdown) {
+    let canary = crate::pod::canary::run(shared.clone(), config.owns_network());
+    tasks::spawn_until("sandbox-canary", shutdown.clone(), canary);
+    if let Some(why) = failure {
+        shared.host.sandboxes.restore(why);
+    }
 }
 
 async fn bind_server(config: &Config, add_ons: &AddOns) -> Result<Option<Bound>, Error> {

@@ -208,13 +208,10 @@ impl Heartbeat {
         }
         addresses::fit_patch(&current, &status, &mut patch["status"]);
         status::delete_sandbox_failure(&before, &status, &mut patch["status"]);
-        let patch = Patch::Strategic(patch);
-        nodes.patch_status(&self.facts.name, &PatchParams::default(), &patch).await?;
+        let (name, patch) = (&self.facts.name, Patch::Strategic(patch));
+        nodes.patch_status(name, &PatchParams::default(), &patch).await?;
         for short_of in status::new_pressures(&before, &status) {
-            tracing::warn!(
-                node = self.facts.name,
-                "{short_of}: no new pods are scheduled on this node"
-            );
+            tracing::warn!(node = name, "{short_of}: no new pods are scheduled on this node");
         }
         Ok(Some((status, clock)))
     }

@@ -177,9 +177,7 @@ impl HistoryRoutes {
         };
         let since = query.since.max(authors::start_of(&change_filter.action).unwrap_or(0));
         let query = Query { since: since.max(reading.summary.begins), ..query };
-        let (authorizer, reader, kinds) =
-            (self.authorizer.clone(), user.clone(), catalogue.clone());
-        let runtime = tokio::runtime::Handle::current();
+        let mut may_list = self.may_list(user);
         let marks_state = info.query.flag("state");
         let trimmed = match subject.namespace.as_str() {
             "" => reading.history.begins_in_all(),
@@ -187,17 +185,10 @@ impl HistoryRoutes {
         };
         let (page, state) = reading
             .with(move |history| {
-                // A failing authorizer shows nothing.
-                let may_list = |all: &ObjectId| {
-                    let permission = read_permission(&kinds, all);
-                    runtime.block_on(authorizer.allows(&reader, &permission)).unwrap_or(false)
-                };
-                let mut listable = HashMap::new();
                 let mut is_wanted = |id: &ObjectId| {
-                    let all = || ObjectId { name: String::new(), ..id.clone() };
                     is_named
                         || (subject.resource.is_empty() || subject.resource == id.resource)
-                            && *listable.entry(all()).or_insert_with_key(may_list)
+                            && may_list(id)
                 };
                 let state = RefCell::new(StateWrites::new(history, query.since));
                 let page = history.changes_where(&query, &mut is_wanted, &|change| {
@@ -229,6 +220,21 @@ impl HistoryRoutes {
             answer["warning"] = LOCAL.into();
         }
         Ok(answer)
+    }
+
+    /// For a blocking thread: whether the user may list an object's kind in its namespace. A failing
+    /// authorizer shows nothing.
+    fn may_list(&self, user: &User) -> impl FnMut(&ObjectId) -> bool + Send + use<> {
+        let (authorizer, user) = (self.authorizer.clone(), user.clone());
+        let (catalogue, runtime) = (self.registry.catalogue(), tokio::runtime::Handle::current());
+        let mut known = HashMap::new();
+        move |id| {
+            let all = ObjectId { name: String::new(), ..id.clone() };
+            *known.entry(all).or_insert_with_key(|all| {
+                let permission = read_permission(&catalogue, all);
+                runtime.block_on(authorizer.allows(&user, &permission)).unwrap_or(false)
+            })
+        }
     }
 
     /// The changes that the user's permissions cover, each with whether its author may be shown.

@@ -135,15 +135,20 @@ impl Filters {
         if is_head {
             response = decorate::without_body(response);
         }
-        if info.is_long_running() && response.status().is_success() {
-            let open = self.metrics.open_stream(&info, served);
-            let is_watch = info.verb == "watch";
-            response = decorate::end_with(response, self.shutdown.clone(), open, is_watch);
-        }
+        response = self.end_at_shutdown(response, &info, served);
         match seats {
             Some(seats) => delivery::paced(response, seats, self.request_timeout),
             None => response,
         }
+    }
+
+    /// Counts a long-running response as an open stream, and ends it when the server stops.
+    fn end_at_shutdown(&self, response: Response, info: &RequestInfo, served: bool) -> Response {
+        if !info.is_long_running() || !response.status().is_success() {
+            return response;
+        }
+        let open = self.metrics.open_stream(info, served);
+        decorate::end_with(response, self.shutdown.clone(), open, info.verb == "watch")
     }
 
     /// A response that has yet to be encoded leaves its seats in `seats`.
