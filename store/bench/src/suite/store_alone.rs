@@ -59,7 +59,7 @@ impl StoreAlone {
             }
         }
         let version = if is_remote { None } else { Some(peers::required_etcd(&etcd).await?) };
-        let options = Options { members, rounds, each, program, out, ..defaults()? };
+        let options = Options { rounds, each, members, program, out, ..defaults()? };
         let mut run = Run { needs_peer: true, ..Run::new(&options, common)? };
         if let Some(version) = version {
             interrupt::or_signal(run.beside_etcd(etcd, version)).await?;

@@ -98,7 +98,7 @@ fn report(before: Level, level: Level, free: u64) {
     let crossed = |limit| (before >= limit, level >= limit);
     match (crossed(Level::Full), crossed(Level::Short)) {
         ((false, true), _) => {
-            tracing::error!(free, "the disk is full; this member takes no more data")
+            tracing::error!(free, "the disk is full; this member takes no more data");
         }
         ((true, false), _) => tracing::info!(free, "the disk has room again"),
         (_, (false, true)) => {
