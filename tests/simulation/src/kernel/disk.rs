@@ -114,10 +114,16 @@ pub fn sync(descriptor: i32) -> Outcome<()> {
         Fault::Slow(ms) => ms * MILLISECOND,
         _ => kernel.random.random_range(0..kernel.machines[machine].disk.sync_max),
     }));
-    pass(&path, |machine| machine.faults.disk == Fault::Hung || machine.disk.syncs_left == Some(0));
+    // A snapshot flushes RocksDB's tables.
+    let is_table = path.extension().is_some_and(|it| it == "sst");
+    pass(&path, |machine| match machine.faults.disk {
+        Fault::Hung => true,
+        Fault::HungInSnapshot if is_table => true,
+        _ => machine.disk.syncs_left == Some(0),
+    });
     with(|kernel| {
         let Some(machine) = kernel.owner(&path) else { return Ok(()) };
-        if path.extension().is_some_and(|it| it == "sst") {
+        if is_table {
             kernel.trace.write_u64(link.metadata().expect(WORKS).len());
         }
         let machine = &mut kernel.machines[machine];
@@ -161,7 +167,7 @@ pub fn write(descriptor: i32, bytes: Range<usize>) -> Outcome<()> {
     })
 }
 
-/// Before a hard link is made, which only a snapshot does.
+/// Before a hard link is made, which only a checkpoint does.
 pub fn link(path: &Path) {
     pass(path, |machine| machine.faults.disk == Fault::HungInSnapshot);
 }

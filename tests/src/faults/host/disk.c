@@ -7,6 +7,8 @@
 #include <poll.h>
 #include <signal.h>
 #include <stddef.h>
+#include <stdio.h>
+#include <string.h>
 #include <sys/ioctl.h>
 #include <sys/prctl.h>
 #include <sys/syscall.h>
@@ -26,6 +28,7 @@ typedef struct {
     uint64_t id;
     int number;
     int64_t since_ms;
+    int is_for_snapshot;
 } Call;
 
 static int64_t now_ms(void) {
@@ -34,13 +37,22 @@ static int64_t now_ms(void) {
     return now.tv_sec * 1000 + now.tv_nsec / 1000000;
 }
 
+// A snapshot syncs RocksDB's tables, and a checkpoint also links them.
+static int is_for_snapshot(const struct seccomp_notif *request) {
+    int number = request->data.nr;
+    if (number != SYS_fsync && number != SYS_fdatasync) return number == SYS_link || number == SYS_linkat;
+    char descriptor[64], path[4096];
+    snprintf(descriptor, sizeof descriptor, "/proc/%u/fd/%d", request->pid, (int)request->data.args[0]);
+    ssize_t length = readlink(descriptor, path, sizeof path);
+    return length > 4 && memcmp(path + length - 4, ".sst", 4) == 0;
+}
+
 // Answers the calls that are due, and returns how many still wait.
 static int answer(int listener, Control *control, Call *calls, int count) {
     int waiting = 0, hung = 0, disk = control->disk;
     for (Call *call = calls; call < calls + count; call++) {
         int syncs = call->number == SYS_fsync || call->number == SYS_fdatasync;
-        int links = call->number == SYS_link || call->number == SYS_linkat;
-        int hangs = (syncs && disk == HUNG) || (links && disk == HUNG_IN_SNAPSHOT);
+        int hangs = (syncs && disk == HUNG) || (call->is_for_snapshot && disk == HUNG_IN_SNAPSHOT);
         hung += hangs;
         if (hangs || (syncs && now_ms() < call->since_ms + control->sync_ms)) {
             calls[waiting++] = *call;
@@ -64,7 +76,7 @@ static void supervise(int listener) {
         struct seccomp_notif request = {0};
         poll(&ready, 1, count ? POLL_MS : -1);
         if ((ready.revents & POLLIN) && ioctl(listener, SECCOMP_IOCTL_NOTIF_RECV, &request) == 0)
-            calls[count++] = (Call){request.id, request.data.nr, now_ms()};
+            calls[count++] = (Call){request.id, request.data.nr, now_ms(), is_for_snapshot(&request)};
     }
 }
 
