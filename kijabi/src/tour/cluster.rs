@@ -24,6 +24,9 @@ use crate::run::balancer::{self, Balancer};
 
 const NODES: u32 = 3;
 const LOG_LINES_MAX: usize = 5;
+/// For the tour's own commands. The balancer would cut their requests when it returns to a restarted
+/// master, or leaves a slow one.
+const DIRECT_KUBECONFIG: &str = "direct.conf";
 
 pub(super) struct Cluster {
     pub(super) masters: Vec<Master>,
@@ -77,6 +80,8 @@ impl Cluster {
         let balancer = Balancer::start(listener, servers, self.pki.ca_pem(), nodes.api_stopped())?;
         let kubeconfig = self.pki.admin_kubeconfig_via(balancer.address())?;
         kijabi_pki::write_private(&self.path(ADMIN_KUBECONFIG), kubeconfig.as_bytes())?;
+        let direct = self.pki.admin_kubeconfig_via(self.masters[0].api)?;
+        kijabi_pki::write_private(&self.path(DIRECT_KUBECONFIG), direct.as_bytes())?;
         let pods: Dual<IpNet> = POD_RANGE.parse().map_err(anyhow::Error::msg)?;
         let config =
             kijabi_agent::hollow::Config::new(component::client(&kubeconfig).await?, NODES);
@@ -147,7 +152,9 @@ impl Cluster {
     /// Prints a command, runs it, and prints and returns its output.
     pub(super) async fn kijabi(&self, line: &str) -> anyhow::Result<String> {
         prompt(&format!("kijabi {line}"));
-        let output = tokio::time::timeout(WAIT_TIMEOUT, self.command(line).output()).await;
+        let mut command = self.command(line);
+        command.env("KUBECONFIG", self.path(DIRECT_KUBECONFIG));
+        let output = tokio::time::timeout(WAIT_TIMEOUT, command.output()).await;
         let output = output.with_context(|| format!("`kijabi {line}` does not end"))??;
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         say(format_args!("{}", text.trim_end()));

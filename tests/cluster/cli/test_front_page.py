@@ -15,6 +15,7 @@ TOUR = blocks(ROOT / "docs/tour.md")
 
 
 @pytest.mark.timeout(1200)
+@pytest.mark.serial
 def test_the_readme_needs_only_make_up():
     # That command runs these tests.
     pasted = [re.sub("^make test .*", "", it, flags=re.M) for it in blocks(ROOT / "README.md")]
@@ -31,6 +32,7 @@ def test_the_readme_needs_only_make_up():
     assert said.endswith("none is left\n1\n"), said
 
 
+@pytest.mark.serial
 def test_the_tour_without_root():
     said = visit([it for it in TOUR if "lab.sh" not in it], timeout=380)
     has(said, "All checks passed", "successfully rolled out", "Insufficient cpu", "deployment/web restored")
