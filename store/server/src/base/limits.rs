@@ -34,6 +34,8 @@ pub(crate) const REPLICATION_IN_FLIGHT_MAX: usize = 32;
 pub(crate) const REPLICATION_MESSAGE_ENTRIES_MAX: u64 = 512;
 /// Requests to one member that wait for its connection.
 pub(crate) const PEER_SEND_QUEUE_MAX: usize = 1_024;
+/// Requests of linearizable reads that one member has not answered; it is sent no more.
+pub(crate) const UNANSWERED_READ_REQUESTS_MAX: usize = 64;
 /// Bytes in one message of a snapshot between members.
 pub(crate) const SNAPSHOT_PART_BYTES_MAX: usize = 1 << 20;
 /// Parts of a snapshot that are read ahead of the connection, or of the disk.

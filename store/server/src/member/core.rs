@@ -28,6 +28,7 @@ use crate::replication::peer::{AppendStreams, LeaderContact};
 use crate::replication::peer_service::{Claim, PeerService, PeerServiceParts};
 use crate::replication::propose::{self, Proposer};
 use crate::replication::read_index::{self, ReadBarrier};
+use crate::replication::read_quorum::ReadQuorum;
 use crate::replication::router::Router;
 use crate::replication::transfer;
 use crate::store::{Store, StoreParts};
@@ -73,7 +74,7 @@ impl Core {
     ) -> (Components, Self) {
         let (stop_tasks, peer_stop, contact) =
             (Shutdown::new(), Shutdown::new(), LeaderContact::default());
-        let (store, size) = run_store(&opened, &contact, shutdown, &stop_tasks, fatal);
+        let (store, size, read_quorum) = run_store(&opened, &contact, shutdown, &stop_tasks, fatal);
         run_monitors(&opened, &store, &stop_tasks, fatal);
         let OpenedMember {
             data,
@@ -108,6 +109,7 @@ impl Core {
             rollbacks: network.rollbacks,
             vote_guard: network.vote_guard,
             node: store.node().clone(),
+            read_quorum,
             legacy,
             claims,
             integrity: store.integrity().clone(),
@@ -142,7 +144,7 @@ fn run_store(
     shutdown: &Shutdown,
     stop: &Shutdown,
     fatal: &Fatal,
-) -> (Store, DatabaseSize) {
+) -> (Store, DatabaseSize, ReadQuorum) {
     let OpenedMember { config, identity, raft, machine, applier, hooks, hub, metrics, .. } = opened;
     let (proposals, proposal_queue) = propose::queue();
     let (barriers, barrier_queue) = read_index::queue();
@@ -178,6 +180,7 @@ fn run_store(
     let task_group = opened.task_group.spawner();
     let proposing = propose::run(proposal_queue, proposer, task_group.clone());
     task_group.spawn_until(stop.clone(), fatal.clone().guard("proposer", proposing));
+    let read_quorum = barrier.quorum.clone();
     let reading = read_index::run(barrier_queue, barrier);
     task_group.spawn_until(stop.clone(), fatal.clone().guard("read barrier", reading));
     let renewing = lessor::renew(renewal_queue, store.clone());
@@ -205,7 +208,7 @@ fn run_store(
     tasks::spawn_until("watch-fan-out", stop.clone(), Arc::clone(hub).run_fan_out());
     let size = run_housekeeping(opened, stop);
     background::spawn_all(stop, &store, applier, hooks.compaction(), compacted, fatal.clone());
-    (store, size)
+    (store, size, read_quorum)
 }
 
 /// Starts database size measurement, log compaction and cache eviction.
@@ -273,6 +276,7 @@ fn proposer_and_barrier(
     };
     let barrier = ReadBarrier {
         member_id: opened.identity.member_id,
+        quorum: ReadQuorum::new(opened.identity.member_id, router.clone(), opened.network.clone()),
         router,
         raft_status: raft_status.subscribe(),
         applied: opened.hooks.watch_applied(),

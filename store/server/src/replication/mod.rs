@@ -11,6 +11,7 @@ pub(crate) mod peer_service;
 pub(crate) mod pending_proposals;
 pub(crate) mod propose;
 pub(crate) mod read_index;
+pub(crate) mod read_quorum;
 pub(crate) mod router;
 mod runtime;
 pub(crate) mod transfer;

@@ -1,21 +1,20 @@
 //! The barrier for linearizable reads (READ-1): all waiting reads share one ReadIndex round.
 //!
 //! A read that arrives during a round must wait for the next one, because the current round may
-//! have started before a write that the client has seen. On a follower a round is one RPC to the
-//! leader.
+//! have started before a write that the client has seen. On a follower a round is one request to
+//! the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use kijabi_base::check;
 use kijabi_base::limits::READ_BARRIER_WAITERS_MAX;
-use openraft::ReadPolicy;
-use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::base::error::Error;
 use crate::base::ids::{LogIndex, MemberId};
 use crate::base::raft_status::RaftStatus;
+use crate::replication::read_quorum::ReadQuorum;
 use crate::replication::router::Router;
 use crate::telemetry::logging::lines;
 use crate::telemetry::metrics::Metrics;
@@ -30,6 +29,7 @@ pub(crate) type BarrierWaiter = oneshot::Sender<Result<(), Error>>;
 pub(crate) struct ReadBarrier {
     pub(crate) member_id: MemberId,
     pub(crate) router: Router,
+    pub(crate) quorum: ReadQuorum,
     pub(crate) raft_status: watch::Receiver<RaftStatus>,
     pub(crate) applied: watch::Receiver<LogIndex>,
     /// Timeout of the RPC to the leader, and again of the wait for the applied index.
@@ -98,18 +98,11 @@ impl ReadBarrier {
         if let Some(other) = leader.filter(|it| *it != self.member_id) {
             let Some(link) = self.router.link(other) else { return Ok(None) };
             return tokio::select! {
-                index = link.read_index(self.timeout) => Ok(index.ok()),
+                index = link.read_index(self.quorum.confirmation(), self.timeout) => Ok(index),
                 // Do not wait out the timeout on a leader that has been replaced.
                 _ = self.raft_status.wait_for(|now| now.leader != leader) => Ok(None),
             };
         }
-        match self.router.raft().get_read_linearizer(ReadPolicy::ReadIndex).await {
-            Ok(read) => Ok(Some(read.read_log_id().index())),
-            Err(RaftError::Fatal(_)) => Err(Error::Stopped),
-            Err(RaftError::APIError(
-                LinearizableReadError::ForwardToLeader(_)
-                | LinearizableReadError::QuorumNotEnough(_),
-            )) => Ok(None),
-        }
+        self.quorum.read_index(None).await
     }
 }

@@ -254,7 +254,7 @@ async fn peer_url_rejects_non_members() {
 }
 
 /// A peer request with the ids of the cluster, the sender and the target.
-fn peer_request<T>(ids: [&str; 3], message: T) -> tonic::Request<T> {
+pub(crate) fn peer_request<T>(ids: [&str; 3], message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     for (name, id) in ["x-etcd-cluster-id", "x-server-from", "x-raft-to"].into_iter().zip(ids) {
         request.metadata_mut().insert(name, id.parse().unwrap());
@@ -278,7 +278,7 @@ async fn peer_url_rejects_malformed_messages() {
     let ids = [header.cluster_id(), other, header.member_id()].map(|id| format!("{id:x}"));
     let ids = ids.each_ref().map(String::as_str);
     let url = cluster.configs[0].listen_peer_urls[0].clone();
-    for method in ["Append", "Heartbeat", "Snapshot", "Vote", "ReadIndex", "Propose"] {
+    for method in ["Append", "Heartbeat", "Snapshot", "Vote", "ReadIndex", "Reads", "Propose"] {
         // The first bytes of a message that claims to have 4 GiB.
         let message = [&[0, 0xff, 0xff, 0xff, 0xff][..], &[0x0a; 100]].concat();
         let path = format!("{url}/kijabi.peer.v1.Peer/{method}");

@@ -25,6 +25,7 @@ mod membership_etcdctl;
 mod membership_sequences;
 mod membership_states;
 mod monitoring;
+mod reads;
 mod rejoin;
 mod repair;
 mod stopping;

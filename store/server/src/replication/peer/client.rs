@@ -27,6 +27,7 @@ use super::admit::{
 };
 use super::connect::{self, Addresses, Dial, PeerTimeouts, Stream};
 use super::forward::Forwarder;
+use super::reads::{Confirmation, ReadClient, ReadFailure};
 use super::renewals::RenewClient;
 use super::{tunnel, wire};
 use crate::base::history_id::HistoryId;
@@ -61,6 +62,8 @@ pub(crate) struct Link {
     pub(crate) proposals: Forwarder,
     /// Forwards lease renewals to the leader, on the control connection.
     pub(super) renewals: RenewClient,
+    /// For linearizable reads, on the control connection.
+    pub(crate) reads: ReadClient,
 }
 
 /// The connection pool for all peers. Clones share state.
@@ -256,6 +259,7 @@ impl Peers {
         let membership = MembershipClient::new(channel.clone());
         let tunnels = TunnelClient::with_interceptor(channel.clone(), headers.clone());
         let renewals = RenewClient::new(channel.clone(), headers.clone());
+        let reads = ReadClient::new(channel.clone(), headers.clone(), self.0.task_group.clone());
         let control = client(channel, headers.clone());
         let log = client(new_channel(raft_tasks()), headers.clone());
         let keepalive = self.0.timeouts.keepalive * SNAPSHOT_KEEPALIVE_FACTOR;
@@ -264,6 +268,7 @@ impl Peers {
             move || connect::channel(Arc::clone(&urls), Arc::clone(&tracked_dial), timeouts, None);
         Link {
             renewals,
+            reads,
             proposals: Forwarder::new(control.clone(), self.0.task_group.clone()),
             control,
             membership,
@@ -330,10 +335,21 @@ impl Link {
         .await
     }
 
-    pub(crate) async fn read_index(&self, timeout: Duration) -> Result<LogIndex, Status> {
-        let mut client = self.control.clone();
-        let request = with_timeout(pb::ReadIndexRequest {}, timeout);
-        Ok(call(timeout, client.read_index(request)).await?.index)
+    /// The leader's read index; `None` if it cannot confirm one in time.
+    pub(crate) async fn read_index(
+        &self,
+        confirmation: Option<Confirmation>,
+        timeout: Duration,
+    ) -> Option<LogIndex> {
+        match tokio::time::timeout(timeout, self.reads.index(confirmation)).await.ok()? {
+            Ok(index) => index,
+            Err(ReadFailure::Unavailable) => None,
+            Err(ReadFailure::Unsupported) => {
+                let mut client = self.control.clone();
+                let request = with_timeout(pb::ReadIndexRequest {}, timeout);
+                Some(call(timeout, client.read_index(request)).await.ok()?.index)
+            }
+        }
     }
 
     /// Opens the AppendEntries connection ahead of its first use.

@@ -9,6 +9,7 @@ pub(crate) mod client;
 pub(crate) mod connect;
 mod contact;
 pub(crate) mod forward;
+pub(crate) mod reads;
 pub(crate) mod renewals;
 pub(crate) mod report;
 pub(super) mod resolver;

@@ -6,13 +6,14 @@ mod admission;
 mod entries;
 mod legacy;
 mod proposals;
+mod reads;
 mod renewals;
+mod snapshots;
 mod tunnels;
 mod unknown_senders;
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
@@ -24,11 +25,9 @@ use kijabi_base::tasks::{self, Shutdown};
 use kijabi_proto::etcdserverpb as etcd;
 use kijabi_proto::peer as pb;
 use kijabi_proto::peer::peer_server::{Peer, PeerServer};
-use kijabi_proto::peer::snapshot_part::Part;
 use kijabi_proto::peer::tunnel_server::TunnelServer;
 use openraft::raft::{AppendError, TransferLeaderError, VoteRequest};
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
-use openraft::{ReadPolicy, Snapshot};
 use prometheus::IntCounter;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -49,7 +48,7 @@ use crate::base::status::EtcdError;
 use crate::base::storage_health::{Integrity, Stall};
 use crate::replication::consensus::election::SplitVoteGuard;
 use crate::replication::consensus::{
-    Applier, CommitWaiters, LogStore, Raft, Rollbacks, SnapshotData, TypeConfig,
+    Applier, CommitWaiters, LogStore, Raft, Rollbacks, TypeConfig,
 };
 use crate::replication::failure_detector::FailureDetector;
 use crate::replication::node::Node;
@@ -57,16 +56,13 @@ use crate::replication::peer::AppendStreams;
 use crate::replication::peer::LeaderContact;
 use crate::replication::peer::admit::PeerRejection;
 use crate::replication::peer::client::{DAMAGED, DISK_FULL};
-use crate::replication::peer::snapshot::{self, SnapshotReceiver};
+use crate::replication::peer::snapshot;
 use crate::replication::peer::tunnel;
 use crate::replication::peer::wire::{self, Malformed};
-use crate::replication::types::{SnapshotMeta, decode};
+use crate::replication::read_quorum::ReadQuorum;
 use crate::telemetry::logging::Repeats;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::metrics::peers::Traffic;
-
-/// Timeout for the next part of a snapshot.
-const PART_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why a follower takes no entries and no snapshot.
 const PAUSED: &str = "this member's disk is full";
@@ -94,6 +90,7 @@ pub(crate) struct PeerServiceParts {
     pub(crate) rollbacks: Rollbacks,
     pub(crate) vote_guard: SplitVoteGuard,
     pub(crate) node: Node,
+    pub(crate) read_quorum: ReadQuorum,
     pub(crate) legacy: LegacySenders,
     pub(crate) claims: mpsc::Sender<Claim>,
     pub(crate) integrity: Integrity,
@@ -165,10 +162,14 @@ impl PeerService {
                 let mut server = PeerServer::new(self.clone())
                     .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
                     .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
-                let response = if request.uri().path() == renewals::PATH {
-                    renewals::handle(self.clone(), request.map(tonic::body::Body::new)).await
-                } else {
-                    server.call(request).await.unwrap_or_else(|never| match never {})
+                let response = match request.uri().path() {
+                    renewals::PATH => {
+                        renewals::handle(self.clone(), request.map(tonic::body::Body::new)).await
+                    }
+                    reads::PATH => {
+                        self.serve_reads(sender, request.map(tonic::body::Body::new)).await
+                    }
+                    _ => server.call(request).await.unwrap_or_else(|never| match never {}),
                 };
                 response.map(|body| tonic::body::Body::new(body.map_frame(count_bytes(sent))))
             }
@@ -382,60 +383,7 @@ impl Peer for PeerService {
         request: Request<Streaming<pb::SnapshotPart>>,
     ) -> Result<Response<pb::SnapshotResponse>, Status> {
         let leader = sender(&request)?;
-        let Ok(_receiving) = self.0.receiving.try_acquire() else {
-            return Err(Status::resource_exhausted("another snapshot is being received"));
-        };
-        let mut parts = request.into_inner();
-        let Some(Part::Head(head)) = next_part(&mut parts).await? else {
-            return Err(Malformed("a snapshot without a head").into());
-        };
-        let vote = wire::to_vote(head.vote)?;
-        check_vote(&vote, leader)?;
-        let meta: SnapshotMeta =
-            decode(&head.meta).map_err(|_| Malformed("a snapshot's head that cannot be read"))?;
-        let term = meta.last_log_id.map_or(Term(0), |id| id.leader_id.term);
-        if !vote.committed || term > vote.leader_id.term {
-            return Err(Malformed("a snapshot that its sender cannot have").into());
-        }
-        let current = self.0.raft.metrics().borrow_watched().vote;
-        if current > vote {
-            let vote = Some(wire::from_vote(&current));
-            return Ok(Response::new(pb::SnapshotResponse { vote }));
-        }
-        let space = &self.0.parts.node.space;
-        // After this code, leaders of all versions wait before they try again.
-        if space.is_paused() {
-            return Err(Status::data_loss(PAUSED));
-        }
-        tracing::info!(from = %format_args!("{leader:x}"), %meta, "receiving a snapshot");
-        let receiving = self.0.parts.metrics.peers.receiving_snapshot(leader);
-        let incoming = SnapshotReceiver::start(self.0.parts.applier.home().clone());
-        let mut wants_more = true;
-        while wants_more {
-            match next_part(&mut parts).await? {
-                Some(Part::Data(_)) if space.is_paused() => {
-                    tracing::warn!("the snapshot does not fit on the disk");
-                    space.snapshot_did_not_fit();
-                    return Err(Status::data_loss(PAUSED));
-                }
-                Some(Part::Data(part)) => {
-                    space.wrote(part.len());
-                    self.0.parts.contact.record(leader);
-                    wants_more = incoming.push(part).await;
-                }
-                Some(Part::Head(_)) => return Err(Malformed("a second head").into()),
-                None => break,
-            }
-        }
-        let snapshot = incoming.finish().await.map(SnapshotData::Received).map_err(|error| {
-            tracing::warn!(%error, "rejected a received snapshot");
-            Status::data_loss(error.to_string())
-        })?;
-        let installed = self.0.raft.install_full_snapshot(vote, Snapshot { meta, snapshot });
-        let vote = Some(wire::from_vote(&installed.await.map_err(stopped)?.vote));
-        receiving.installed();
-        tracing::info!("the snapshot is installed");
-        Ok(Response::new(pb::SnapshotResponse { vote }))
+        self.receive_snapshot(leader, request.into_inner()).await.map(Response::new)
     }
 
     type ProposeStream = Pin<Box<dyn Stream<Item = Result<pb::ProposeResponse, Status>> + Send>>;
@@ -459,11 +407,8 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::ReadIndexRequest>,
     ) -> Result<Response<pb::ReadIndexResponse>, Status> {
-        let reader = sender(&request)?;
-        let confirmed = self.0.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
-        let read = confirmed.map_err(|error| Status::unavailable(error.to_string()))?;
-        let index = read.read_log_id().index();
-        self.0.parts.commit_waiters.track_read(reader, index);
+        let index = self.read_index_for(sender(&request)?, None).await?;
+        let index = index.ok_or_else(|| Status::unavailable("no quorum confirms this leader"))?;
         Ok(Response::new(pb::ReadIndexResponse { index }))
     }
 
@@ -514,14 +459,5 @@ impl Peer for PeerService {
             Ok(part)
         });
         Ok(Response::new(Box::pin(parts.take_until(async move { stop.wait().await }))))
-    }
-}
-
-async fn next_part(parts: &mut Streaming<pb::SnapshotPart>) -> Result<Option<Part>, Status> {
-    match tokio::time::timeout(PART_TIMEOUT, parts.message()).await {
-        Ok(Ok(Some(message))) => Ok(Some(message.part.ok_or(Malformed("an empty part"))?)),
-        Ok(Ok(None)) => Ok(None),
-        Ok(Err(status)) => Err(status),
-        Err(_elapsed) => Err(Status::deadline_exceeded("the next part did not come in time")),
     }
 }
