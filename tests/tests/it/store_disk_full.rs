@@ -1,5 +1,4 @@
-//! A disk that has room for only one segment of the Raft log: the member purges it in time, and
-//! loses nothing that it acknowledged.
+//! A disk that is small, or that another program fills: nothing that was acknowledged is lost.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -71,11 +70,41 @@ async fn a_small_disk_for_the_log_takes_every_write() {
     }
     drop(program);
 
-    let program = start(folder.path(), "second");
+    restart_and_check(folder.path(), &acknowledged).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn a_member_that_another_program_leaves_no_byte_stops_and_starts_again() {
+    let folder = tempfile::tempdir().expect("make a folder");
+    let _disk = Tmpfs::mount(&folder.path().join("disk"), "120m");
+    let mut program = start(folder.path(), "first");
     let mut client = Client::connect([endpoint(&program)], None).await.expect("connect");
-    for (key, revision) in &acknowledged {
+    let response = client.put("k", "v", None).await.expect("write");
+    let acknowledged = [("k".to_owned(), response.header().expect("a header").revision())];
+    let ballast = folder.path().join("disk/ballast");
+    std::fs::write(&ballast, vec![0; 120 << 20]).expect_err("fill the disk");
+    // A full member still takes deletions, and each needs room in the log.
+    let absent = "x".repeat(1_000_000);
+    for _ in 0..200 {
+        if client.delete(absent.clone(), None).await.is_err() {
+            break;
+        }
+    }
+    assert_eq!(program.wait(LIMIT), Some(1), "{}", program.output());
+    assert!(program.output().contains("No space left on device"), "{}", program.output());
+
+    std::fs::remove_file(ballast).expect("free the disk");
+    restart_and_check(folder.path(), &acknowledged).await;
+}
+
+async fn restart_and_check(folder: &Path, acknowledged: &[(String, i64)]) {
+    let program = start(folder, "second");
+    let mut client = Client::connect([endpoint(&program)], None).await.expect("connect");
+    for (key, revision) in acknowledged {
         let found = client.get(key.clone(), None).await.expect("read");
         assert_eq!(found.kvs().len(), 1, "{key} is gone");
         assert_eq!(found.kvs()[0].mod_revision(), *revision, "{key}");
     }
+    client.put("after", "v", None).await.expect("write again");
 }
