@@ -5,6 +5,7 @@ import copy
 import json
 import ssl
 import tempfile
+import time
 from pathlib import Path
 from urllib.parse import urlencode
 
@@ -98,6 +99,15 @@ class Api:
         if check and not response.ok:
             raise ApiError(response)
         return response
+
+    def open_watch(self, path: str, query: dict[str, str]) -> requests.Response:
+        """Tries again while the watch cache is filling, as clients do."""
+        while True:
+            response = self.request("GET", path, False, params=query, stream=True, timeout=None)
+            if response.status_code != 429:
+                assert response.ok, response.text
+                return response
+            time.sleep(int(response.headers.get("Retry-After", 1)))
 
     def get(self, path, **params):
         return self.request("GET", path, params=params).json()

@@ -131,12 +131,7 @@ class Session:
         query = {"watch": "true", "resourceVersion": "0"}
         with contextlib.suppress(OSError):
             while True:
-                response = self.api.request("GET", path, False, params=query, stream=True, timeout=None)
-                # On a busy machine, the watch cache may still be filling. Clients try again.
-                if response.status_code == 429:
-                    time.sleep(int(response.headers.get("Retry-After", 1)))
-                    continue
-                assert response.ok, response.text
+                response = self.api.open_watch(path, query)
                 for line in filter(None, response.iter_lines(chunk_size=None)):
                     item = json.loads(line)["object"]
                     assert item["kind"] != "Status", item
