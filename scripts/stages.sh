@@ -47,6 +47,13 @@ without_lab() {
     (cd tests/cluster && eval "$python" -m pytest -q -p pytest_timeout --timeout=1800 '"$@"')
 }
 
+# Cargo succeeds if the filter matches no test.
+rust_tests() { # FILTER [FLAGS]
+    local log=$KIJABI_RECORD/$KIJABI_STAGE.cargo
+    cargo test --workspace --test it --locked --quiet -- "$@" | tee "$log"
+    grep -q '^test result: ok\. [1-9]' "$log" || { echo "no test matches $1"; return 1; }
+}
+
 # The tools that need no program of their own are spared its build.
 tool() { KIJABI_BINARY=${KIJABI_BINARY:-$CARGO_TARGET_DIR/debug/kijabi} scripts/cluster-tests.sh tool "$@"; }
 
@@ -109,6 +116,6 @@ export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 for name in KIJABI_{BINARY,OLDER_BINARY,OLDER_OPTIMISED,DIST,THIRD_PARTY,CONFORMANCE,STAGES} CARGO_TARGET_DIR; do
     [ -z "${!name:-}" ] || export "$name=$(realpath -ms "${!name}")"
 done
-export -f cannot_run install_for_tests needs_root in_lab without_lab tool count_conformance build_go_example \
-    build_dist use_dist older_optimised build_arm64 is_debian container_obstacle as_root
+export -f cannot_run install_for_tests needs_root in_lab without_lab rust_tests tool count_conformance \
+    build_go_example build_dist use_dist older_optimised build_arm64 is_debian container_obstacle as_root
 exec env -C tests/cluster python3 -m tools.stages "$@"

@@ -48,7 +48,7 @@ class Checkout:
 
 @pytest.fixture
 def checkout(tmp_path, monkeypatch):
-    for name in ("BINARY", "OLDER_BINARY", "OLDER_OPTIMISED", "DIST", "PROVE_SEED"):
+    for name in ("BINARY", "OLDER_BINARY", "OLDER_OPTIMISED", "DIST", "PROVE_SEED", "TEST_ALL"):
         monkeypatch.delenv(f"KIJABI_{name}", raising=False)
     return Checkout(tmp_path)
 
@@ -68,6 +68,23 @@ def test_a_failure_ends_nothing_and_a_rerun_does_what_is_missing(checkout):
     (checkout.path.parent / "mended").touch()
     ran, run = checkout.run(*stages)
     assert ran == ["bad", "lint"] and report(run, complete=True)
+
+
+def test_a_pass_ends_when_its_stage_starts_again(checkout):
+    checkout.run(Stage("a", "true"))
+    record = checkout.record()
+    assert record.has_passed("a")
+    checkout.run(Stage("a", f"test ! -e {record.directory}/a.json", always=True))
+    assert record.has_passed("a")
+
+
+def test_a_pass_that_could_leave_tests_out_does_not_serve_the_gate(checkout, monkeypatch):
+    stage = Stage("a", "true")
+    assert checkout.run(stage)[0]
+    monkeypatch.setenv("KIJABI_TEST_ALL", "1")
+    assert checkout.run(stage)[0] and not checkout.run(stage)[0]
+    monkeypatch.delenv("KIJABI_TEST_ALL")
+    assert not checkout.run(stage)[0]
 
 
 def test_a_result_holds_only_for_what_was_tested(checkout, tmp_path, monkeypatch):

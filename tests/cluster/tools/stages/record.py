@@ -14,6 +14,10 @@ PROGRAMS = ("KIJABI_BINARY", "KIJABI_OLDER_BINARY", "KIJABI_OLDER_OPTIMISED")
 ANCESTORS_MAX = 1000
 
 
+def is_strict() -> bool:
+    return os.environ.get("KIJABI_TEST_ALL") == "1"
+
+
 class Verdict(enum.StrEnum):
     PASSED = "passed"
     FAILED = "FAILED"
@@ -29,6 +33,8 @@ class Result:
     failed: int = 0
     left_out: int = 0
     remark: str = ""
+    # Whether a test that lacks something failed, instead of being left out.
+    is_strict: bool = dataclasses.field(default_factory=is_strict)
 
 
 class Record:
@@ -69,7 +75,7 @@ class Record:
     def read(self, stage: str, commit: str = "") -> Result | None:
         try:
             fields = json.loads((self.home / (commit or self.name) / f"{stage}.json").read_text())
-            return Result(**fields | {"verdict": Verdict(fields["verdict"])})
+            return Result(**{"is_strict": False} | fields | {"verdict": Verdict(fields["verdict"])})
         except (OSError, ValueError, TypeError, KeyError):
             return None
 
@@ -77,6 +83,10 @@ class Record:
         part = self.directory / f"{stage}.part"
         part.write_text(json.dumps(dataclasses.asdict(result)))
         part.rename(part.with_suffix(".json"))
+
+    def forget_pass(self, stage: str) -> None:
+        if self.has_passed(stage):
+            (self.directory / f"{stage}.json").unlink()
 
     def has_passed(self, stage: str, commit: str = "") -> bool:
         result = self.read(stage, commit)

@@ -4,7 +4,7 @@ import math
 import time
 
 from .execute import Execution
-from .record import ANCESTORS_MAX, Record, Result, Verdict
+from .record import ANCESTORS_MAX, Record, Result, Verdict, is_strict
 from .table import MINUTES_MAX, PREVIOUS, Stage
 
 
@@ -53,6 +53,7 @@ class Run:
         if (
             earlier
             and earlier.verdict is Verdict.PASSED
+            and (earlier.is_strict or not is_strict())
             and not (again or always or stage.provides is not None)
         ):
             self.recorded.add(stage.name)
@@ -81,6 +82,8 @@ class Run:
                 return Result(Verdict.NOT_REACHED)
             deadline, overtime = self.deadline, Result(Verdict.NOT_REACHED, remark="stopped at the deadline")
         print(f"== {stage.name}", flush=True)
+        # Its log is replaced now, and this run may be interrupted after a failure.
+        self.record.forget_pass(stage.name)
         prelude = [it.provides for it in needed if it.provides]
         result = Execution(stage, self.record, prelude, deadline).run(overtime)
         print(f"== {stage.name}: {result.verdict} after {result.seconds} s", flush=True)

@@ -85,7 +85,7 @@ def cluster_tests(prefix: str, build: str) -> list[Stage]:
 
 def fault_schedules(name: str, after: tuple[str, ...], seeds: Seeds | None = None) -> Stage:
     variables = f"KIJABI_PROVE_SCHEDULES={name} KIJABI_PROVE_SEED=$FIRST KIJABI_PROVE_RUNS=$((END - FIRST))"
-    command = "cargo test --workspace --test it --locked --quiet -- many_seeds --ignored --nocapture"
+    command = "rust_tests many_seeds --ignored --nocapture"
     return Stage(f"faults-{name}", f"needs_root; {variables} {command}", after, seeds=seeds)
 
 
@@ -155,7 +155,7 @@ PROVE = [
     *simulation("control-simulation", "--control"),
     Stage(
         "membership",
-        "KIJABI_MEMBERSHIP_SEEDS=$FIRST..$END cargo test --workspace --test it --locked --quiet -- membership_sequences",
+        "KIJABI_MEMBERSHIP_SEEDS=$FIRST..$END rust_tests membership_sequences",
         ("build",),
         seeds=Seeds(6, 10),
     ),
