@@ -31,12 +31,18 @@ pub(crate) struct Guest {
 }
 
 impl Guest {
-    /// Fails if the store cannot be reached.
+    /// Fails if the store cannot be reached, or does not let this user write.
     pub(crate) async fn enter(common: &Common, store: &StoreFlags) -> anyhow::Result<Self> {
         let session = Session::logged_in(common, store).await?;
         session.dialer.connect(session.dialer.endpoint(0)).await?;
         let prefix = format!("/kijabi-bench/{:016x}/", rng::below(u64::MAX));
-        Ok(Self { prefix, leases: Leases::default(), session })
+        let guest = Self { prefix, leases: Leases::default(), session };
+        if let Err(error) = guest.delete_once(0).await
+            && format!("{error:#}").contains("permission denied")
+        {
+            return Err(error.context("the user needs readwrite on the prefix /kijabi-bench/"));
+        }
+        Ok(guest)
     }
 
     /// Cleans up, and passes on the run's result.
@@ -70,21 +76,26 @@ impl Guest {
 
     /// Deletes until nothing is found any more: puts of an interrupted load may still be on their way.
     async fn delete_keys(&self) -> anyhow::Result<()> {
+        let mut failure = anyhow::anyhow!("keys keep coming");
+        for attempt in 0..self.session.dialer.endpoints() + 5 {
+            match self.delete_once(attempt).await {
+                Ok(0) if attempt > 0 => return Ok(()),
+                Ok(_) => tokio::time::sleep(DELETE_PAUSE).await,
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
+    }
+
+    /// Returns how many keys it deleted.
+    async fn delete_once(&self, endpoint: usize) -> anyhow::Result<i64> {
         let request = pb::DeleteRangeRequest {
             key: self.prefix.clone().into(),
             range_end: format!("{}0", self.prefix.trim_end_matches('/')).into(),
             prev_kv: false,
         };
-        let mut failure = anyhow::anyhow!("keys keep coming");
-        for attempt in 0..self.session.dialer.endpoints() + 5 {
-            let call = self.session.call(attempt, Method::DeleteRange, &request);
-            match tokio::time::timeout(DELETE_MAX, call).await {
-                Ok(Ok(pb::DeleteRangeResponse { deleted: 0, .. })) if attempt > 0 => return Ok(()),
-                Ok(Ok(_)) => tokio::time::sleep(DELETE_PAUSE).await,
-                Ok(Err(error)) => failure = error,
-                Err(late) => failure = late.into(),
-            }
-        }
-        Err(failure)
+        let call = self.session.call(endpoint, Method::DeleteRange, &request);
+        let response: pb::DeleteRangeResponse = tokio::time::timeout(DELETE_MAX, call).await??;
+        Ok(response.deleted)
     }
 }

@@ -77,7 +77,10 @@ impl Report {
     pub(super) fn new(bench: &Bench, outcome: Outcome, extra: Option<Extra>) -> Self {
         let (common, used, usage) = (&bench.common, outcome.used, outcome.used.usage);
         let seconds = outcome.elapsed.as_secs_f64();
-        let each = |total: f64| total / outcome.operations.max(1) as f64;
+        let has_failed = outcome.operations == 0 && outcome.errors > 0;
+        let each = |total: f64| {
+            if has_failed { f64::NAN } else { total / outcome.operations.max(1) as f64 }
+        };
         let if_read = |is_read: bool, total: f64| if is_read { each(total) } else { f64::NAN };
         Self {
             workload: bench.workload.name().into(),
@@ -153,14 +156,13 @@ impl Report {
         for chore in &self.maintenance {
             row(&chore.name, format!("{:.2} s, {} bytes", chore.seconds, chore.bytes));
         }
-        row(
-            "this program's CPU",
-            format!(
-                "{:.1} µs an operation, {:.0} % of its threads",
-                self.client_cpu_us,
-                self.client_busy * 100.0
-            ),
-        );
+        if self.client_cpu_us.is_finite() {
+            let (each, percent) = (self.client_cpu_us, self.client_busy * 100.0);
+            row(
+                "this program's CPU",
+                format!("{each:.1} µs an operation, {percent:.0} % of its threads"),
+            );
+        }
         if self.is_generator_bound() {
             row("warning", "the load generator was the limit; try more --threads".into());
         }
@@ -185,7 +187,9 @@ impl Serialize for Report {
         map.serialize_entry("errors", &self.errors)?;
         map.serialize_entry("first_error", &self.first_error)?;
         map.serialize_entry("per_second", &self.per_second)?;
-        map.serialize_entry("latency", &self.latency)?;
+        if self.operations > 0 || self.errors == 0 {
+            map.serialize_entry("latency", &self.latency)?;
+        }
         let mut usage = serde_json::json!(self.usage);
         let processes = ["server_cpu_s", "rss_bytes", "rss_peak_bytes", "rss_own_bytes"];
         for (name, figure, counters) in [

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -248,55 +249,55 @@ pub(crate) fn field(path: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }
 
-/// The processes on this machine that listen on the endpoints' ports.
+/// The processes of the stores at these endpoints. None unless all are found on this machine: a
+/// proxy's usage, or that of some members only, would pass for the store's.
 pub(crate) fn local_pids(endpoints: &[String]) -> Vec<u32> {
-    let ports: BTreeSet<u16> =
-        endpoints.iter().filter_map(|endpoint| local_port(endpoint)).collect();
-    let inodes: BTreeSet<String> = ["/proc/net/tcp", "/proc/net/tcp6"]
-        .iter()
-        .flat_map(|path| listening(path, &ports))
-        .collect();
-    if inodes.is_empty() {
-        return Vec::new();
-    }
-    let mut pids = Vec::new();
-    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
-        let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else {
-            continue;
-        };
-        let mut files = fs::read_dir(entry.path().join("fd")).into_iter().flatten().flatten();
-        let listens = files.any(|file| {
-            let link = fs::read_link(file.path()).unwrap_or_default();
-            let name = link.to_string_lossy();
-            name.strip_prefix("socket:[")
-                .and_then(|rest| rest.strip_suffix(']'))
-                .is_some_and(|inode| inodes.contains(inode))
-        });
-        if listens {
-            pids.push(pid);
-        }
-    }
-    pids
-}
-
-fn local_port(endpoint: &str) -> Option<u16> {
-    let address = endpoint.rsplit_once("://").map_or(endpoint, |(_, rest)| rest);
-    let (host, port) = address.trim_end_matches('/').rsplit_once(':')?;
-    let local = host == "localhost" || host.starts_with("127.") || host == "[::1]";
-    if local { port.parse().ok() } else { None }
-}
-
-/// The inodes of sockets that listen on one of the ports (`proc(5)`, `/proc/net/tcp`).
-fn listening(path: &str, ports: &BTreeSet<u16>) -> Vec<String> {
-    const LISTEN: &str = "0A";
-    let text = fs::read_to_string(path).unwrap_or_default();
-    let inode = |line: &str| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let port = u16::from_str_radix(fields.get(1)?.rsplit_once(':')?.1, 16).ok()?;
-        let wanted = ports.contains(&port) && *fields.get(3)? == LISTEN;
-        wanted.then(|| fields.get(9).map(|inode| (*inode).to_owned())).flatten()
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    // etcd and Kijabi both keep their log open.
+    let is_store = |files: &[String]| files.iter().any(|name| name.contains(".wal"));
+    let stores: Vec<(u32, Vec<String>)> =
+        pids.map(|pid| (pid, open_files(pid))).filter(|(_, files)| is_store(files)).collect();
+    let owner = |endpoint: &String| {
+        let socket = listener(endpoint)?;
+        stores.iter().find(|(_, files)| files.contains(&socket)).map(|(pid, _)| *pid)
     };
-    text.lines().skip(1).filter_map(inode).collect()
+    let pids: Option<BTreeSet<u32>> = endpoints.iter().map(owner).collect();
+    pids.into_iter().flatten().collect()
+}
+
+fn open_files(pid: u32) -> Vec<String> {
+    let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    files.filter_map(|it| Some(fs::read_link(it.path()).ok()?.to_string_lossy().into())).collect()
+}
+
+/// The socket that accepts the connections to a loopback endpoint, as `/proc/PID/fd` names it.
+fn listener(endpoint: &str) -> Option<String> {
+    let address = endpoint.rsplit_once("://").map_or(endpoint, |(_, rest)| rest);
+    let address = address.trim_end_matches('/').replace("localhost:", "127.0.0.1:");
+    let wanted = address.parse().ok().filter(|it: &SocketAddr| it.ip().is_loopback())?;
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(fs::read_to_string);
+    let sockets = tables.iter().flatten().flat_map(|table| table.lines().filter_map(listening));
+    let accepts = |ip: IpAddr| ip == wanted.ip() || ip.is_unspecified();
+    let sockets = sockets.filter(|(at, _)| at.port() == wanted.port() && accepts(at.ip()));
+    let (_, inode) =
+        sockets.min_by_key(|(at, _)| (at.ip() != wanted.ip(), at.is_ipv4() != wanted.is_ipv4()))?;
+    Some(format!("socket:[{inode}]"))
+}
+
+/// The address and the inode in a line of `/proc/net/tcp` or `tcp6`, if that socket listens.
+fn listening(line: &str) -> Option<(SocketAddr, &str)> {
+    const LISTEN: &str = "0A";
+    let fields: Vec<&str> = line.split_whitespace().collect();
+    let [_, local, _, LISTEN, _, _, _, _, _, inode, ..] = fields[..] else { return None };
+    let (words, port) = local.split_once(':')?;
+    let word = |at| Some(u32::from_str_radix(words.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
+    let bytes = (0..words.len()).step_by(8).map(word).collect::<Option<Vec<_>>>()?.concat();
+    let ip = match <[u8; 4]>::try_from(&bytes[..]) {
+        Ok(octets) => IpAddr::from(octets),
+        Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical(),
+    };
+    Some((SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?), inode))
 }
 
 #[cfg(test)]
@@ -304,12 +305,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listener_on_this_machine_is_found_by_its_port() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    fn a_store_on_this_machine_is_found_by_its_address_and_its_log() {
+        let listener = std::net::TcpListener::bind("127.0.0.2:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        let found = local_pids(&[format!("http://127.0.0.1:{port}/")]);
-        assert_eq!(found, [std::process::id()]);
-        assert!(local_pids(&["http://192.0.2.1:2379".into()]).is_empty());
+        let [own, other] = [2, 3].map(|host| format!("http://127.0.0.{host}:{port}/"));
+        assert!(local_pids(std::slice::from_ref(&own)).is_empty(), "it may be a proxy");
+        let _log = tempfile::Builder::new().suffix(".wal").tempfile().unwrap();
+        assert_eq!(local_pids(&[own.clone(), own.clone()]), [std::process::id()]);
+        assert!(local_pids(std::slice::from_ref(&other)).is_empty());
+        assert!(local_pids(&[own, "http://192.0.2.1:2379".into()]).is_empty());
     }
 
     #[test]

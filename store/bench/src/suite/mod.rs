@@ -407,7 +407,12 @@ impl<'a> Run<'a> {
     /// Writes both files under new names, and prints `text` or the JSON.
     fn report(&self, text: &str) -> anyhow::Result<()> {
         let json = serde_json::to_string_pretty(&self.results)? + "\n";
-        let stem = self.options.out.join(self.results.date.replace(':', ""));
+        let name = self.results.date.replace(':', "");
+        let mut stem = self.options.out.join(&name);
+        if stem.with_extension("json").exists() {
+            // Another run began in the same second.
+            stem.set_file_name(format!("{name}-{}", std::process::id()));
+        }
         for (extension, text) in [("json", &json), ("html", &html::report(&self.results)?)] {
             let path = stem.with_extension(extension);
             write_new(&path, text).with_context(|| format!("cannot write {}", path.display()))?;

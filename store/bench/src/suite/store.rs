@@ -128,9 +128,12 @@ impl Run<'_> {
             self.in_turns("store at --endpoints", rounds, peer, turn).await;
             Ok(())
         });
-        let mut measured = measuring.await;
+        let measured = measuring.await;
         for (guest, (_, common)) in guests.into_iter().zip(&stores) {
-            measured = guest.leave(common, store, measured).await;
+            if let Err(error) = guest.leave(common, store, Ok(())).await {
+                self.problem(format!("{error:#}"));
+                self.has_failed = true;
+            }
         }
         measured
     }
