@@ -76,6 +76,7 @@ def local(servers, monkeypatch):
 def test_the_page_from_top_to_bottom():
     copy = [inline(PAGE, "<FILE").replace("FILE", "/bin/sh"), inline(PAGE, ">FILE"), "cmp FILE /bin/sh"]
     refused = """kijabi kv get /other 2>&1 || true
+        kijabi bench put --duration 1s 2>&1 || true
         env -u ETCDCTL_USER kijabi kv get /app/color 2>&1 || true
         curl -sS --cacert ca.crt -d '{"name": "root", "password": ""}' https://127.0.0.1:2379/v3/auth/authenticate
         ETCDCTL_USER=root:$ROOT_PASSWORD kijabi kv get /app/color"""
@@ -89,7 +90,7 @@ def test_the_page_from_top_to_bottom():
         "Authentication Enabled\nOK\n",
     )
     has(said, "permission denied", "user name is empty", "authentication failed", "/app/color\nred\n")
-    assert said.endswith("none is left\n")
+    assert "needs readwrite on the prefix /kijabi-bench/" in said and said.endswith("none is left\n")
 
 
 def check_client(command, brought, user="nobody"):
@@ -162,7 +163,9 @@ def test_rust_with_only_etcd_client(tmp_path):
     build = inline(PAGE, "rust/Cargo.toml").replace("run", "build").split()
     run("env", "-C", tmp_path, *build, "--offline", f"--target-dir={target}", timeout=900)
     assert "kijabi" not in (tmp_path / "rust/Cargo.lock").read_text()
-    check_client("~/client", {"client": target / "debug/store-example"})
+    brought = {"client": target / "debug/store-example"}
+    check_client("~/client", brought)
+    has(visit([block(STARTED), "ETCDCTL_ENDPOINTS=127.0.0.1:1,127.0.0.1:2379 ~/client"], brought=brought), TOUR)
 
 
 @pytest.mark.third_party

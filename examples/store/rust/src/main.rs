@@ -29,7 +29,19 @@ async fn connect() -> Result<Client> {
         };
     }
     let endpoints = variable("ETCDCTL_ENDPOINTS").unwrap_or_else(|| "127.0.0.1:2379".into());
-    Ok(Client::connect(endpoints.split(',').collect::<Vec<_>>(), Some(options)).await?)
+    // The crate spreads calls over all endpoints, dead ones too. So take the first that answers.
+    let mut failure = "no endpoint".into();
+    for endpoint in endpoints.split(',') {
+        let attempt = async {
+            let mut client = Client::connect([endpoint], Some(options.clone())).await?;
+            client.get("/app/color", None).await.map(|_| client)
+        };
+        match attempt.await {
+            Ok(client) => return Ok(client),
+            Err(error) => failure = error.into(),
+        }
+    }
+    Err(failure)
 }
 
 #[tokio::main(flavor = "current_thread")]
