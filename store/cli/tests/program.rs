@@ -150,10 +150,10 @@ fn two_running_stores_are_offered_the_same_rates_and_keep_no_keys() {
 }
 
 #[test]
-fn diff_accepts_the_flags_of_loads_and_does_not_list_them() {
+fn diff_lists_the_flags_of_loads_and_warns_of_them() {
     let directory = tempdir().unwrap();
     let help = succeed(directory.path(), "bench diff --help");
-    assert!(help.contains("--json") && !help.contains("--conns"), "{help}");
+    assert!(help.contains("--json") && help.contains("--conns"), "{help}");
     let said = refusal(directory.path(), "bench --clients=1 diff a b --conns=1");
     assert!(said.contains("--conns has no effect") && said.contains("a is not a result"), "{said}");
 }

@@ -65,12 +65,7 @@ def assert_has_everything(member, release):
 
 
 def test_no_command_or_flag_is_gone():
-    unlisted = recorded("command-line.txt") - command_line()
-    # `bench diff` accepts the flags of the loads, and its help omits them.
-    for line in unlisted:
-        assert line.startswith("kijabi bench diff --"), line
-        said = subprocess.run(line.split(), capture_output=True, text=True, timeout=60).stderr
-        assert "required" in said and "unexpected argument" not in said, said
+    assert recorded("command-line.txt") - command_line() == set()
 
 
 def test_no_route_or_metric_is_gone(servers):

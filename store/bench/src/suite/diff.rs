@@ -19,7 +19,6 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Arguments of `kijabi bench diff`.
 #[derive(Clone, Debug, clap::Args)]
-#[command(args = unused_flags::hide_others(is_used))]
 pub struct Diff {
     /// The JSON file of the earlier run.
     before: PathBuf,
@@ -52,7 +51,7 @@ struct Row<'a> {
 
 impl Diff {
     pub(crate) fn run(&self, common: &Common) -> anyhow::Result<()> {
-        unused_flags::warn("diff", is_used);
+        unused_flags::warn("diff", |flag| flag == "json");
         let (before, after) = (read(&self.before)?, read(&self.after)?);
         let rows = compare(&before, &after);
         anyhow::ensure!(
@@ -69,10 +68,6 @@ impl Diff {
         anyhow::ensure!(worse == 0, "{worse} of {} figures are worse", rows.len());
         Ok(())
     }
-}
-
-fn is_used(shared_flag: &str) -> bool {
-    shared_flag == "json"
 }
 
 fn read(path: &Path) -> anyhow::Result<Results> {
