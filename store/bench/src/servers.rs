@@ -98,6 +98,8 @@ pub(crate) struct Settings<'a> {
     pub(crate) tls: bool,
     /// With this program, the members' syncs are delayed.
     pub(crate) strace: Option<&'a Path>,
+    /// Further flags of each member.
+    pub(crate) flags: &'a [&'a str],
 }
 
 impl Settings<'_> {
@@ -127,7 +129,7 @@ impl Cluster {
     pub(crate) async fn start(
         program: &Program,
         parent: &Path,
-        Settings { members, store_gib, tls, strace }: Settings<'_>,
+        Settings { members, store_gib, tls, strace, flags }: Settings<'_>,
     ) -> anyhow::Result<Self> {
         let directory = TempDir::with_prefix_in("kijabi-bench-", parent)
             .with_context(|| format!("cannot create a directory in {}", parent.display()))?;
@@ -170,6 +172,7 @@ impl Cluster {
                 format!("--quota-backend-bytes={quota}"),
                 "--log-level=error".to_owned(),
             ]);
+            command.extend(flags.iter().map(|flag| (*flag).to_owned()));
             let log = directory.path().join(format!("m{number}.log"));
             let child = spawn(path, &command, &log)?;
             let client_url = client_urls[number].clone();
@@ -197,6 +200,10 @@ impl Cluster {
 
     pub(crate) fn endpoints(&self) -> Vec<String> {
         self.members.iter().map(|member| member.client_url.clone()).collect()
+    }
+
+    pub(crate) fn directories(&self) -> Vec<PathBuf> {
+        self.members.iter().map(|member| member.data.clone()).collect()
     }
 
     pub(crate) fn pids(&self) -> Vec<u32> {

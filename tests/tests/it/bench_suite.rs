@@ -148,6 +148,39 @@ fn a_run_fails_if_the_previous_release_is_faster_or_does_not_start() {
     }
 }
 
+/// A program whose members first write 256 MiB into their data directory.
+fn wasteful_store(directory: &Path) -> PathBuf {
+    let (program, kijabi) = (directory.join("wasteful"), process::kijabi());
+    let script = r#"for word; do case $word in --data-dir=*) data=${word#*=}
+        mkdir -m 700 "$data"; fallocate -l 256M "$data/waste" ;; esac; done"#;
+    fs::write(&program, format!("#!/bin/sh\n{script}\nexec '{}' \"$@\"", kijabi.display()))
+        .unwrap();
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    program
+}
+
+#[test]
+fn a_run_fails_if_it_needs_more_disk_than_the_previous_release() {
+    let out = tempfile::tempdir().unwrap();
+    let mut command = loads(out.path(), "--sections=disk --members=1 --rounds=1 --program");
+    command.arg(wasteful_store(out.path())).arg("--previous").arg(process::kijabi());
+    let output = process::run(&mut command);
+    let results: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let (section, name) =
+        ("disk under churn of 800 keys on a store of 1", "peak of a member's data directory, MiB");
+    let peaks =
+        ["ours", "peer"].map(|it| figure(&results, section, name)[it]["values"][0].as_f64());
+    assert!((255.0..290.0).contains(&(peaks[0].unwrap() - peaks[1].unwrap())), "{peaks:?}");
+    let problems = results["problems"].to_string();
+    assert!(problems.contains(&format!("{section}: {name}: ")), "{problems}");
+    assert_eq!(output.status.code(), Some(1));
+    if !problems.contains("no block device") {
+        let written =
+            figure(&results, section, "bytes to the device for an update on a member, kB");
+        assert!(written["ours"]["values"][0].as_f64() > Some(1.0), "{written}");
+    }
+}
+
 #[test]
 #[ignore = "needs etcd"]
 fn a_load_that_fails_is_ranked_first_and_the_others_go_on() {

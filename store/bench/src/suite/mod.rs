@@ -1,7 +1,7 @@
 //! `kijabi bench suite`: store, cluster, ingress and DNS, each in turns with its peer.
 //!
 //! ```text
-//! store.rs, loads.rs               the store's sections; those of a cluster come from `Kubernetes`
+//! store.rs, loads.rs, disk.rs      the store's sections; those of a cluster come from `Kubernetes`
 //! store_alone.rs                   `bench store`, which runs only the first of them
 //! sweeps/                          a further one, which `bench compare` runs alone
 //! peers.rs, hardware.rs            the programs that are found; the machine and its disk
@@ -11,6 +11,7 @@
 //! ```
 
 mod diff;
+mod disk;
 mod hardware;
 mod html;
 mod loads;
@@ -58,7 +59,7 @@ pub struct Options {
     #[arg(long, value_name = "DIR")]
     peers: Option<PathBuf>,
     /// An earlier kijabi program, as the peer of every section. Fails if a load is repeatably a
-    /// fifth slower than there; such a load gets up to 8 rounds.
+    /// fifth slower than there, or takes a fifth more disk; such a load gets up to 8 rounds.
     #[arg(long, value_name = "PROGRAM")]
     previous: Option<PathBuf>,
     /// The sections to run.
@@ -66,7 +67,7 @@ pub struct Options {
         long,
         value_enum,
         value_delimiter = ',',
-        default_value = "store,loads,cluster,ingress,dns",
+        default_value = "store,loads,disk,cluster,ingress,dns",
         default_value_if("loads", clap::builder::ArgPredicate::IsPresent, "loads")
     )]
     sections: Vec<Section>,
@@ -83,13 +84,13 @@ pub struct Options {
     /// given more than once.
     #[arg(long, value_name = "TEXT", value_parser = loads::filter)]
     loads: Vec<String>,
-    /// Shrink the section `loads` to this share of its keys, leases and watches.
+    /// Shrink the sections `loads` and `disk` to this share of their keys, leases and watches.
     #[arg(long, value_name = "PERCENT", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100))]
     load_size: u32,
     /// How long each load of store, ingress and DNS is measured; half of it in the section `loads`.
     #[arg(long, default_value = "2s", value_parser = length)]
     pub each: Duration,
-    /// Sizes of the store. The section `loads` takes the largest.
+    /// Sizes of the store. The sections `loads` and `disk` take the largest.
     #[arg(long, value_delimiter = ',', default_value = "1,3", value_parser = clap::value_parser!(u8).range(1..=9))]
     members: Vec<u8>,
     /// Hollow nodes of the cluster.
@@ -120,6 +121,8 @@ pub enum Section {
     Store,
     /// Reads, writes, watches, leases, logins, YCSB and kube-apiserver, beside etcd.
     Loads,
+    /// Peak disk space and bytes written under churn, beside etcd.
+    Disk,
     /// Applications on hollow nodes, beside Kubernetes.
     Cluster,
     /// The installation of ten times the applications, without a peer.
@@ -160,8 +163,8 @@ pub(crate) fn without_kubernetes(suite: clap::Command) -> clap::Command {
     suite
         .about("Measure the store beside etcd, and write a report")
         .mut_arg("sections", |it| {
-            let help = "The sections to run: store, loads or sweeps";
-            it.default_value("store,loads").hide_possible_values(true).help(help)
+            let help = "The sections to run: store, loads, disk or sweeps";
+            it.default_value("store,loads,disk").hide_possible_values(true).help(help)
         })
         .mut_args(|it| match it.get_id().as_str() {
             "nodes" | "applications" | "kubernetes_rounds" => it.hide(true),
@@ -199,11 +202,12 @@ pub(crate) async fn run(
     if let Some(peers) = &options.peers {
         anyhow::ensure!(peers.is_dir(), "--peers: {} is not a directory", peers.display());
     }
-    let is_of_store =
-        |it: &Section| matches!(it, Section::Store | Section::Loads | Section::Sweeps);
+    let is_of_store = |it: &Section| {
+        matches!(it, Section::Store | Section::Loads | Section::Disk | Section::Sweeps)
+    };
     anyhow::ensure!(
         kubernetes.is_some() || options.sections.iter().all(is_of_store),
-        "this program has only the sections store, loads and sweeps; `kijabi` has all"
+        "this program has only the sections store, loads, disk and sweeps; `kijabi` has all"
     );
     let mut run = Run { kubernetes, ..Run::new(options, common)? };
     if is_remote {
@@ -217,7 +221,7 @@ pub(crate) async fn run(
         run.problem(text.clone());
     }
     run.report(&(for_stdout(&Summary::of(&run.results)) + &for_stdout(&run.results)))?;
-    anyhow::ensure!(slower.is_empty(), "slower than {PREVIOUS}; see the problems in the report");
+    anyhow::ensure!(slower.is_empty(), "worse than {PREVIOUS}; see the problems in the report");
     anyhow::ensure!(!run.has_failed, "a measurement failed; see the problems in the report");
     Ok(())
 }
@@ -225,11 +229,11 @@ pub(crate) async fn run(
 fn warn_of_unused_flags(options: &Options, is_remote: bool) {
     let has = |section| !is_remote && options.sections.contains(&section);
     let has_store = is_remote || has(Section::Store);
-    let has_loads = has(Section::Loads) || has(Section::Sweeps);
+    let has_loads = has(Section::Loads) || has(Section::Disk) || has(Section::Sweeps);
     let has_cluster = has(Section::Cluster) || has(Section::Growth);
     unused_flags::warn("suite", |flag| match flag {
         "json" | "quiet" => true,
-        "seed" => has_store || has(Section::Loads),
+        "seed" => has_store || has(Section::Loads) || has(Section::Disk),
         _ => has_store && store::uses_flag(flag, is_remote),
     });
     for (flag, applies) in [
@@ -305,6 +309,7 @@ impl<'a> Run<'a> {
                     self.store(etcd).await;
                 }
                 Section::Loads => self.loads().await,
+                Section::Disk => self.disk().await,
                 Section::Sweeps => self.sweeps().await?,
                 Section::Cluster | Section::Growth | Section::Ingress | Section::Dns => {
                     let kubernetes = self.kubernetes.context("this section needs `kijabi`")?;

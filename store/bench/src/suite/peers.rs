@@ -30,7 +30,7 @@ impl Run<'_> {
     pub(super) async fn name_missing_peers(&mut self) {
         for &section in &self.options.sections {
             let names: &[&str] = match (section, self.kubernetes) {
-                (Section::Store | Section::Loads | Section::Sweeps, _) => &["etcd"],
+                (Section::Store | Section::Loads | Section::Disk | Section::Sweeps, _) => &["etcd"],
                 (_, Some(kubernetes)) => kubernetes.peers(self.options, section),
                 (_, None) => &[],
             };

@@ -1,4 +1,4 @@
-//! Decides whether a load is slower than in the release of `--previous`.
+//! Decides whether a load is slower, or harder on the disk, than in the release of `--previous`.
 //!
 //! One round proves nothing on a noisy machine, so a load that looks slower gets more rounds.
 
@@ -10,11 +10,12 @@ use crate::stats::median;
 pub(super) const ROUNDS: u32 = 8;
 const SLOWDOWN_MIN: f64 = 1.2;
 
-/// The median factor by which Kijabi is slower, if that is a fifth or more and it was slower in at
+/// The median factor by which Kijabi is worse, if that is a fifth or more and it was worse in at
 /// least nine of ten rounds.
 pub(super) fn slowdown(figure: &Figure) -> Option<f64> {
-    let is_speed = |it: &Metric| matches!(it, Metric::Rate | Metric::Cpu | Metric::Latency);
-    let (metric, ratios) = (figure.meaning.metric.filter(is_speed)?, figure.ratios());
+    let is_judged =
+        |it: &Metric| matches!(it, Metric::Rate | Metric::Cpu | Metric::Latency | Metric::Disk);
+    let (metric, ratios) = (figure.meaning.metric.filter(is_judged)?, figure.ratios());
     let factors = ratios.iter().map(|it| advantage(metric, *it).recip());
     let is_repeatable = factors.clone().filter(|it| *it <= 1.0).count() <= ratios.len() / 10;
     median(factors).filter(|it| is_repeatable && *it >= SLOWDOWN_MIN)
@@ -33,6 +34,8 @@ mod tests {
             (Metric::Rate, [2.0, 2.0, 2.0], false),
             (Metric::Cpu, [1.25, 1.1, 1.3], true),
             (Metric::Cpu, [2.0, 0.9, 2.0], false),
+            (Metric::Disk, [1.25, 1.1, 1.3], true),
+            (Metric::Disk, [0.5, 0.5, 0.5], false),
             (Metric::Memory, [2.0, 2.0, 2.0], false),
         ] {
             let mut results = Results::new();

@@ -67,6 +67,8 @@ pub enum Metric {
     /// The factor by which CPU time grows with ten times the size.
     Growth,
     Lost,
+    /// Space on the disk, or bytes written to it.
+    Disk,
 }
 
 /// One value of one turn.

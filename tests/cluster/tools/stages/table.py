@@ -206,6 +206,7 @@ RELEASE = [
         )
     ),
     Stage("speed-loads", f"{SPEED} --sections=loads --load-rounds=2", ("dist", "previous-optimised")),
+    Stage("speed-disk", f"{SPEED} --sections=disk", ("dist", "previous-optimised")),
     Stage(
         "speed-others",
         f"{SPEED} --sections=store,cluster,ingress,dns --rounds=2",

@@ -5,6 +5,7 @@
 mod aged;
 mod auth;
 mod channel;
+mod churn;
 mod data;
 mod gateway;
 mod leases;
@@ -17,6 +18,7 @@ mod ycsb;
 use futures::future::LocalBoxFuture;
 use indicatif::HumanCount;
 
+pub(crate) use self::churn::Churn;
 use self::data::Keys;
 pub use self::data::value;
 use self::reads::{Query, read};
