@@ -20,6 +20,7 @@ mod mvcc;
 mod outcome;
 mod quota;
 pub mod state;
+mod sync;
 mod txn;
 mod version;
 

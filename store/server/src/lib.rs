@@ -20,6 +20,8 @@ mod serve;
 mod service;
 mod store;
 mod telemetry;
+#[cfg(test)]
+mod tests;
 mod watch;
 
 pub use base::fatal::MemberError;

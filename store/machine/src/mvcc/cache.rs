@@ -3,14 +3,16 @@
 //! A full cache admits nothing until unused entries are evicted. Sweeps over a larger store thus
 //! keep their hits, and pay for no insertions.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::sync::{PoisonError, RwLock, RwLockWriteGuard};
+use std::ops::DerefMut;
+use std::sync::PoisonError;
+use std::sync::atomic::Ordering::Relaxed;
 
 use hashbrown::HashTable;
 
 use super::row::Row;
 use crate::digest::mix;
 use crate::state::is_large;
+use crate::sync::{AtomicBool, AtomicUsize, RwLock};
 
 const SHARDS: usize = 64;
 /// An entry's share of its table, and the allocator's rounding.
@@ -54,7 +56,7 @@ impl Entry {
 }
 
 impl Shard {
-    fn write(&self) -> RwLockWriteGuard<'_, HashTable<Entry>> {
+    fn write(&self) -> impl DerefMut<Target = HashTable<Entry>> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -130,7 +132,103 @@ impl std::fmt::Debug for RecordCache {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use kijabi_interleave::{Job, exhaustive, seeded, together};
+    use rand::rngs::SmallRng;
+    use rand::{Rng as _, SeedableRng as _};
+
     use super::*;
+    use crate::mvcc::fetch::Records;
+    use crate::state::{MemoryState, StateBatch, Table};
+
+    const ROWS: u32 = 9;
+    const RECORD_BYTES: usize = 8;
+    const ENTRY_BYTES: usize = RECORD_BYTES + ENTRY_OVERHEAD_BYTES;
+    /// It reads ahead while it has one or two entries, and is full with five.
+    const BYTES_MAX: usize = 5 * ENTRY_BYTES;
+
+    #[derive(Clone, Copy)]
+    enum Step {
+        Get(u32),
+        List,
+        /// Replaces a row by the next, as a put does.
+        Overwrite(u32),
+        Evict,
+    }
+
+    /// Rows that share main and sub revisions.
+    fn row(number: u32) -> Row {
+        Row::new(i64::from(number / 3 % 3) + 2, number % 3, false)
+    }
+
+    fn record(number: u32) -> Vec<u8> {
+        format!("record {}", number % ROWS).into()
+    }
+
+    fn run(step: Step, records: Records<'_>) {
+        match step {
+            Step::Get(at) => assert_eq!(records.get(row(at)).unwrap().unwrap(), record(at)),
+            Step::List => {
+                let mut got = Vec::new();
+                let visited = records.visit((0..ROWS).map(row), &mut |at, found| {
+                    got.push((at as u32, found.unwrap().to_vec()));
+                });
+                visited.unwrap();
+                got.sort();
+                assert_eq!(got, (0..ROWS).map(|at| (at, record(at))).collect::<Vec<_>>());
+            }
+            Step::Overwrite(at) => {
+                if records.cache.remove(row(at)) {
+                    records.cache.insert(row(at + 1), &record(at + 1));
+                }
+            }
+            Step::Evict => records.cache.evict_unused(),
+        }
+    }
+
+    /// Each thread gets the records of its rows, and the cache counts each entry once.
+    fn check(threads: Vec<Vec<Step>>) {
+        let (state, mut batch) = (MemoryState::default(), StateBatch::default());
+        (0..ROWS).for_each(|at| batch.put(Table::Key, row(at).key(), record(at)));
+        state.write(&batch);
+        let shared = Arc::new((state, RecordCache::new(BYTES_MAX)));
+        // Each thread may have seen room for one more entry.
+        let bytes_max = BYTES_MAX + threads.len() * ENTRY_BYTES;
+        let job = |steps: Vec<Step>| -> Job {
+            let shared = Arc::clone(&shared);
+            Box::new(move || {
+                for step in steps {
+                    run(step, Records { view: &shared.0, cache: &shared.1, fills: true });
+                    assert!(shared.1.bytes() < bytes_max);
+                }
+            })
+        };
+        together(threads.into_iter().map(job).collect());
+        let cached = (0..ROWS).filter_map(|at| shared.1.get(row(at), |_| ENTRY_BYTES));
+        assert_eq!(shared.1.bytes(), cached.sum::<usize>());
+    }
+
+    #[test]
+    fn a_get_and_an_overwrite_of_its_row_may_meet_anywhere() {
+        let steps = || vec![vec![Step::Get(0)], vec![Step::Get(0), Step::Overwrite(0)]];
+        exhaustive(2, move || check(steps())).unwrap();
+    }
+
+    #[test]
+    fn readers_beside_overwrites_and_evictions_get_their_own_records() {
+        let explored = seeded(300, |seed| {
+            let mut rng = SmallRng::seed_from_u64(seed);
+            let mut step = |_| match rng.random_range(0..10) {
+                0 => Step::Evict,
+                1 => Step::List,
+                2..5 => Step::Overwrite(rng.random_range(0..ROWS)),
+                _ => Step::Get(rng.random_range(0..ROWS)),
+            };
+            check((0..4).map(|_| (0..5).map(&mut step).collect()).collect());
+        });
+        explored.unwrap();
+    }
 
     #[test]
     fn a_full_cache_admits_records_again_once_unused_ones_are_evicted() {

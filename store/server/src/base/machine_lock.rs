@@ -5,16 +5,17 @@
 //! use them all up, and Raft's heartbeats would stop.
 
 use std::ops::{Deref, DerefMut};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use kijabi_base::clock::{self, Instant};
 use kijabi_machine::{Access, Machine};
-use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Notify;
 
 use super::read_view::Views;
+use super::sync::{AtomicU64, AtomicUsize, Mutex, RwLock};
 
 /// How long a worker waits for the lock before it passes its other tasks to a new thread.
 const WORKER_WAIT_MAX: Duration = Duration::from_millis(50);

@@ -14,4 +14,5 @@ pub(crate) mod read_view;
 pub(crate) mod sha256;
 pub mod status;
 pub(crate) mod storage_health;
+pub(crate) mod sync;
 pub(crate) mod task_group;

@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kijabi_base::clock::{self, Instant};
 use kijabi_machine::state::{StateError, StateReader, StateView, Table, VisitPair, Wanted};
-use parking_lot::{Mutex, RwLock};
+
+use super::sync::{Mutex, RwLock};
 
 type View<'a> = Option<Box<dyn StateView + Send + Sync + 'a>>;
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, i
 
 use super::chunk::{Chunk, SHARED_BYTES_MIN};
 use crate::base::read_view::Snapshot;
+use crate::base::sync::AtomicUsize;
 
 /// Events with larger values are encoded for each watcher. That costs at most a copy, which is needed
 /// anyway, and it avoids holding the values twice.

@@ -12,7 +12,7 @@ pub(crate) mod subscriptions;
 use std::collections::{BTreeMap, HashMap};
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
 use kijabi_base::holds;
@@ -20,13 +20,14 @@ use kijabi_base::limits::{
     EVENT_RING_DELIVERED_BYTES, WATCH_FAN_OUT_INLINE_MAX, WATCH_HISTORY_READS_MAX,
 };
 use kijabi_machine::{KeyRange, RevisionEvents};
-use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
+use parking_lot::RwLockWriteGuard;
 use tokio::sync::{Notify, Semaphore};
 
 use self::encoded::EncodedRevision;
 use self::history_cache::HistoryCache;
 use self::ring::Ring;
 use self::subscriptions::{StreamId, StreamNotifier, Subscriptions, WatchedRange};
+use crate::base::sync::{AtomicUsize, Mutex, RwLock};
 use crate::telemetry::metrics::watch_stats::WatchStats;
 
 /// The hub. The apply loop publishes into it and never waits for a stream.

@@ -6,11 +6,13 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
 use futures::task::AtomicWaker;
 use kijabi_machine::KeyRange;
+
+use crate::base::sync::AtomicI64;
 
 /// Wakes a watch stream.
 #[derive(Debug, Default)]

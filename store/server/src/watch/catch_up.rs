@@ -18,7 +18,7 @@ use super::range_set::RangeSet;
 use crate::base::machine_lock::MachineLock;
 use crate::hub::Hub;
 use crate::hub::encoded::{DeferredPrevKvs, EncodedRevision};
-use crate::hub::history_cache::HistoryBatch;
+use crate::hub::history_cache::{CacheKey, HistoryBatch};
 
 /// Changes at most this many revisions apart are read in one scan.
 const GAP_MAX: i64 = 16;
@@ -35,6 +35,12 @@ pub(super) struct HistoryQuery {
     pub(super) prev_kv: bool,
 }
 
+impl HistoryQuery {
+    pub(super) fn cache_key(&self) -> CacheKey {
+        self.ranges.digest().chain_update([u8::from(self.prev_kv)]).finalize()
+    }
+}
+
 /// Waits for a permit and runs `query` on a blocking thread, unless its result is cached.
 pub(super) fn start(
     machine: Arc<MachineLock>,
@@ -43,19 +49,37 @@ pub(super) fn start(
 ) -> JoinHandle<Result<Arc<HistoryBatch>, StateError>> {
     tasks::spawn("watch history", async move {
         let to_error = |error: &dyn std::fmt::Display| StateError(error.to_string());
-        let cache_key = query.ranges.digest().chain_update([u8::from(query.prev_kv)]).finalize();
-        let _permit = hub.history_permits().acquire().await.map_err(|error| to_error(&error))?;
-        let (from, compacted) = (query.from, machine.read().compacted_revision());
-        if let Some(batch) = hub.history_cache.lock().find(&cache_key, from, compacted) {
+        let (key, permits) = (query.cache_key(), Arc::clone(hub.history_permits()));
+        let _permit = permits.acquire().await.map_err(|error| to_error(&error))?;
+        if let Some(batch) = cached(&machine, &hub, &query, key) {
             return Ok(batch);
         }
-        let read = tasks::blocking(move || read(&machine, &query)).await;
-        let batch = Arc::new(read.map_err(|error| to_error(&error))??);
-        if hub.watch_stats().streams() > 1 {
-            hub.history_cache.lock().insert(cache_key, from, Arc::clone(&batch));
-        }
-        Ok(batch)
+        let read = tasks::blocking(move || read_and_cache(&machine, &hub, &query, key)).await;
+        read.map_err(|error| to_error(&error))?
     })
+}
+
+pub(super) fn cached(
+    machine: &MachineLock,
+    hub: &Hub,
+    query: &HistoryQuery,
+    key: CacheKey,
+) -> Option<Arc<HistoryBatch>> {
+    let compacted = machine.read().compacted_revision();
+    hub.history_cache.lock().find(&key, query.from, compacted)
+}
+
+pub(super) fn read_and_cache(
+    machine: &MachineLock,
+    hub: &Hub,
+    query: &HistoryQuery,
+    key: CacheKey,
+) -> Result<Arc<HistoryBatch>, StateError> {
+    let batch = Arc::new(read(machine, query)?);
+    if hub.watch_stats().streams() > 1 {
+        hub.history_cache.lock().insert(key, query.from, Arc::clone(&batch));
+    }
+    Ok(batch)
 }
 
 fn read(machine: &MachineLock, query: &HistoryQuery) -> Result<HistoryBatch, StateError> {

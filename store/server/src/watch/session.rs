@@ -350,6 +350,12 @@ impl Session {
     /// Catches up unsynced watchers from the ring. If it needs the disk, starts and returns that
     /// read.
     pub(super) fn catch_up(&mut self) -> Option<HistoryRead> {
+        let query = self.catch_up_from_ring()?;
+        Some(catch_up::start(Arc::clone(&self.source.machine), Arc::clone(&self.source.hub), query))
+    }
+
+    /// Returns the history that the ring lacks, which is then due to [`Session::finish_catch_up`].
+    pub(super) fn catch_up_from_ring(&mut self) -> Option<HistoryQuery> {
         while self.has_room() {
             let from = self.unsynced.iter().filter_map(|id| {
                 let watcher = self.watchers.get_mut(id)?;
@@ -364,14 +370,12 @@ impl Session {
                     .any(|watcher| revisions.iter().any(|revision| watcher.lacks_prev_kv(revision)))
             });
             let Some(revisions) = complete else {
-                let query = HistoryQuery {
+                return Some(HistoryQuery {
                     ranges: watched_ranges(participants()),
                     from,
                     to: published,
                     prev_kv: participants().any(Watcher::needs_prev_kv),
-                };
-                let machine = Arc::clone(&self.source.machine);
-                return Some(catch_up::start(machine, Arc::clone(&self.source.hub), query));
+                });
             };
             let next = match revisions.last() {
                 Some(last) if revisions.len() == WATCH_CATCH_UP_REVISIONS_MAX => last.revision + 1,

@@ -2,7 +2,9 @@
 //! stream ends.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
+
+use crate::base::sync::{AtomicI64, AtomicU64};
 
 /// The totals over all streams.
 #[derive(Debug, Default)]

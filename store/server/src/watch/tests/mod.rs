@@ -1,6 +1,7 @@
 //! Watch tests on an in-memory state machine: `session` step by step, `stream` with its control
-//! loop, `interleave` in random orders.
+//! loop, `interleave` in random orders, `cores` on several threads.
 
+mod cores;
 mod interleave;
 mod many;
 mod session;
