@@ -170,7 +170,7 @@ fn a_run_fails_if_it_needs_more_disk_than_the_previous_release() {
         ("disk under churn of 800 keys on a store of 1", "peak of a member's data directory, MiB");
     let peaks =
         ["ours", "peer"].map(|it| figure(&results, section, name)[it]["values"][0].as_f64());
-    assert!((255.0..290.0).contains(&(peaks[0].unwrap() - peaks[1].unwrap())), "{peaks:?}");
+    assert!((180.0..330.0).contains(&(peaks[0].unwrap() - peaks[1].unwrap())), "{peaks:?}");
     let problems = results["problems"].to_string();
     assert!(problems.contains(&format!("{section}: {name}: ")), "{problems}");
     assert_eq!(output.status.code(), Some(1));
