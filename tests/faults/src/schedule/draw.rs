@@ -147,6 +147,11 @@ impl Draw {
             0..4 => self.steps.push(Step::Kill(one)),
             4 => self.steps.extend((0..self.members).map(Step::Kill)),
             5..8 => self.steps.push(Step::Pause(one)),
+            // The largest minority, which must not serve although its members hear each other.
+            9 if self.members > 4 => {
+                let (with, rest) = others.split_at((self.members - 1) / 2 - 1);
+                self.steps.push(Step::Between([&[one], with].concat(), rest.into(), Link::Cut));
+            }
             8..10 => self.steps.push(Step::Between(vec![one], others, Link::Cut)),
             10..12 => self.steps.push(Step::OneWay(vec![one], others, Link::Cut)),
             12 => self.steps.push(Step::OneWay(others, vec![one], Link::Cut)),
