@@ -115,6 +115,11 @@ impl Machine {
         self.mvcc.key_count()
     }
 
+    /// About how many bytes of tombstones a deletion of all keys would write.
+    pub fn deletion_bytes(&self) -> u64 {
+        self.mvcc.deletion_bytes()
+    }
+
     /// Number of live keys.
     pub fn live_key_count(&self) -> usize {
         self.mvcc.live_key_count()

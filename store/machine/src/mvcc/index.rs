@@ -39,6 +39,10 @@ impl Index {
         self.tree.len()
     }
 
+    pub(crate) fn deletion_bytes(&self) -> u64 {
+        self.tree.deletion_bytes()
+    }
+
     /// Bytes of the rows of all readable revisions.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes

@@ -134,6 +134,10 @@ impl Mvcc {
         self.index.len()
     }
 
+    pub(crate) fn deletion_bytes(&self) -> u64 {
+        self.index.deletion_bytes()
+    }
+
     /// How many keys exist now.
     pub(crate) fn live_key_count(&self) -> usize {
         self.index.count_at(KeyRange::of(b"\0", b"\0"), self.revision)

@@ -22,6 +22,8 @@ const BRANCH_LEAVES: usize = if cfg!(test) { 4 } else { 256 };
 pub(super) struct Tree {
     branches: Vec<Branch>,
     keys: usize,
+    /// The size of the tombstones that deleting all live keys would write.
+    deletion_bytes: u64,
     /// Cached positions of the most recently written keys, latest first. They may be stale.
     recent: [Position; 2],
 }
@@ -119,30 +121,43 @@ impl Branch {
     }
 }
 
+/// A tombstone repeats its key, beside the row's own key and framing.
+fn tombstone_bytes(key: &[u8]) -> u64 {
+    key.len() as u64 + 32
+}
+
 // === impl Tree ===
 
 impl Tree {
     /// Bulk-loads a tree from entries sorted by key.
     pub(super) fn build(entries: impl Iterator<Item = KeyIndex>) -> Self {
-        let mut keys = 0;
-        let counted = entries.inspect(|_| keys += 1);
+        let (mut keys, mut deletion_bytes) = (0, 0);
+        let counted = entries.inspect(|entry| {
+            keys += 1;
+            deletion_bytes += if entry.is_live() { tombstone_bytes(&entry.key) } else { 0 };
+        });
         // Fill nodes to three quarters, so that the first inserts do not split every leaf.
         let leaves = in_chunks(counted, LEAF_KEYS / 4 * 3).map(Leaf::of);
         let branches =
             in_chunks(leaves, BRANCH_LEAVES / 4 * 3).map(SortedVec::new).map(Branch::of).collect();
-        Self { branches, keys, ..Self::default() }
+        Self { branches, keys, deletion_bytes, ..Self::default() }
     }
 
     /// Concatenates trees whose key ranges are in ascending order.
     pub(super) fn of(trees: Vec<Self>) -> Self {
         let keys = trees.iter().map(Self::len).sum();
+        let deletion_bytes = trees.iter().map(Self::deletion_bytes).sum();
         let branches = trees.into_iter().flat_map(|tree| tree.branches).collect();
-        Self { branches, keys, ..Self::default() }
+        Self { branches, keys, deletion_bytes, ..Self::default() }
     }
 
     /// Number of keys, including deleted ones.
     pub(super) fn len(&self) -> usize {
         self.keys
+    }
+
+    pub(super) fn deletion_bytes(&self) -> u64 {
+        self.deletion_bytes
     }
 
     /// Checks the order and the summaries that searches and counts rely on, and returns the bytes
@@ -162,6 +177,9 @@ impl Tree {
         let entries = || leaves().flat_map(|leaf| leaf.entries.iter());
         holds!(entries().is_sorted_by(|a, b| a.key < b.key), "keys are out of order");
         holds!(entries().count() == self.keys, "{} keys are counted", self.keys);
+        let live = entries().filter(|entry| entry.is_live());
+        let bytes: u64 = live.map(|entry| tombstone_bytes(&entry.key)).sum();
+        holds!(bytes == self.deletion_bytes, "tombstones would take {bytes} bytes");
         entries().map(KeyIndex::audit).sum()
     }
 
@@ -215,6 +233,11 @@ impl Tree {
                 }
                 position
             }
+        };
+        self.deletion_bytes = if packed.is_tombstone() {
+            self.deletion_bytes.saturating_sub(tombstone_bytes(key))
+        } else {
+            self.deletion_bytes + tombstone_bytes(key)
         };
         let branch = &mut self.branches[position.branch];
         branch.counts.update(!packed.is_tombstone(), packed.main);

@@ -1,7 +1,7 @@
 //! How much room this member's disk has left, and what follows from it. Only
 //! `maintenance/space.rs` measures and decides; whatever takes space asks here.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use kijabi_base::clock::{self, Instant};
 use tokio::sync::{Notify, watch};
 
-use super::ids::MemberId;
+use super::ids::{MemberId, Term};
 
 /// Free space is measured this many times in each segment of the log.
 const CHECKS_PER_SEGMENT: u64 = 32;
@@ -21,7 +21,7 @@ const SNAPSHOT_RETRY: Duration = Duration::from_secs(30);
 pub(crate) enum Level {
     #[default]
     Ample,
-    /// The member keeps no log for followers, preallocates nothing, scrubs without a checkpoint,
+    /// The member keeps little log for followers, preallocates nothing, scrubs without a checkpoint,
     /// and defragments after compactions.
     Short,
     /// It ends the views that pin compacted rows.
@@ -37,6 +37,11 @@ struct Status {
     level: Level,
     /// The leader has found that every quorum includes a full member.
     refuses_writes: bool,
+    /// The leader is of a version that knows nothing of full disks, and would never let a paused
+    /// member take the deletions that free it.
+    has_older_leader: bool,
+    /// On the leader, the followers whose entries are purged, with the term in which that showed.
+    awaiting_snapshot: BTreeMap<MemberId, Term>,
     /// On the leader, the followers that last said they were full.
     full_peers: BTreeSet<MemberId>,
     full_until: Option<Instant>,
@@ -130,11 +135,35 @@ impl DiskSpace {
         }
     }
 
+    /// Takes what a heartbeat says about writes; an older leader says nothing.
+    pub(crate) fn follow(&self, refuses_writes: Option<bool>) {
+        let told = (refuses_writes.unwrap_or(false), refuses_writes.is_none());
+        self.0.status.send_if_modified(|status| {
+            let before = (status.refuses_writes, status.has_older_leader);
+            (status.refuses_writes, status.has_older_leader) = told;
+            before != told
+        });
+    }
+
+    pub(crate) fn awaits_snapshot(&self, peer: MemberId, term: Term) -> bool {
+        self.0.status.borrow().awaiting_snapshot.get(&peer) == Some(&term)
+    }
+
+    /// With `None`, the follower has installed one.
+    pub(crate) fn set_awaits_snapshot(&self, peer: MemberId, term: Option<Term>) {
+        self.0.status.send_if_modified(|Status { awaiting_snapshot, .. }| {
+            awaiting_snapshot.retain(|id, since| *id != peer && Some(*since) >= term);
+            awaiting_snapshot.extend(term.map(|term| (peer, term)));
+            false
+        });
+    }
+
     /// Whether this member, as a follower, takes no entries and no snapshot. A full one does while
     /// writes are refused, because deletions and compactions need it for their quorum.
     pub(crate) fn is_paused(&self) -> bool {
         let status = self.0.status.borrow();
-        status.level == Level::Exhausted || (status.level == Level::Full && !status.refuses_writes)
+        let is_needed = status.refuses_writes || status.has_older_leader;
+        status.level == Level::Exhausted || (status.level == Level::Full && !is_needed)
     }
 
     pub(crate) fn is_peer_full(&self, peer: MemberId) -> bool {
@@ -172,6 +201,16 @@ mod tests {
         };
         assert!(!is_paused(Level::Scarce, false) && !is_paused(Level::Full, true));
         assert!(is_paused(Level::Full, false) && is_paused(Level::Exhausted, true));
+    }
+
+    #[test]
+    fn under_an_older_leader_a_full_follower_neither_pauses_nor_refuses_writes() {
+        let space = DiskSpace::new(1 << 20);
+        space.set_level(Level::Full);
+        space.follow(None);
+        assert!(!space.is_paused() && !space.refuses_writes());
+        space.follow(Some(false));
+        assert!(space.is_paused());
     }
 
     #[tokio::test(start_paused = true)]

@@ -29,6 +29,7 @@ pub(crate) struct MachineLock {
     /// Held by the [`Writer`], also while it admits readers.
     writer: Mutex<()>,
     live_bytes: AtomicU64,
+    deletion_bytes: AtomicU64,
     /// Threads that have waited for longer than [`WORKER_WAIT_MAX`].
     blocked: AtomicUsize,
     unblocked: Notify,
@@ -39,6 +40,7 @@ impl MachineLock {
     pub(crate) fn new(machine: Machine) -> Self {
         Self {
             live_bytes: machine.live_bytes().into(),
+            deletion_bytes: machine.deletion_bytes().into(),
             machine: RwLock::new(machine),
             writer: Mutex::new(()),
             blocked: 0.into(),
@@ -55,6 +57,11 @@ impl MachineLock {
     /// [`Machine::live_bytes`] as readers last saw it, without locking.
     pub(crate) fn live_bytes(&self) -> u64 {
         self.live_bytes.load(SeqCst)
+    }
+
+    /// [`Machine::deletion_bytes`] after the last write, without locking.
+    pub(crate) fn deletion_bytes(&self) -> u64 {
+        self.deletion_bytes.load(SeqCst)
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Machine> {
@@ -169,6 +176,7 @@ impl DerefMut for Writer<'_> {
 impl Drop for Writer<'_> {
     fn drop(&mut self) {
         self.lock.live_bytes.store(self.live_bytes(), SeqCst);
+        self.lock.deletion_bytes.store(self.deletion_bytes(), SeqCst);
     }
 }
 

@@ -59,8 +59,8 @@ pub(super) async fn watch(node: Node) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let membership = MembershipView::current(node.router.raft());
-        // A joining member may still be replaying an old membership.
-        if !membership.peers.contains_key(&node.id()) {
+        // A joining member may still be replaying an old membership, and a paused one knows no leader.
+        if !membership.peers.contains_key(&node.id()) || node.space.is_paused() {
             continue;
         }
         let missing = unreachable_voters(&node, &membership).await;

@@ -2,7 +2,8 @@
 //! decides whether the cluster takes writes.
 //!
 //! The file system is the only judge, so other programs count too. RocksDB's flushes and
-//! compactions cannot be postponed, and their space is set aside first.
+//! compactions cannot be postponed, and their space is set aside first. So is that of deleting every
+//! key, which is the way out of a full disk.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -42,18 +43,21 @@ struct Room {
     state: u64,
     flush: u64,
     jobs: u64,
+    deletions: u64,
 }
 
 impl Room {
     async fn measure(store: &Store, applier: &Applier) -> Option<Self> {
         let (state, log) = (applier.state(), MemberFiles::from_config(store.config()).wal);
         let is_short = store.space().level() >= Level::Short;
+        // Twice, because a compaction may rewrite the tombstones.
+        let deletions = 2 * store.node().machine.deletion_bytes();
         let measuring = tasks::blocking(move || {
             let free = |path: PathBuf| space::available(&path).unwrap_or(u64::MAX);
             let WorkSpace { flush, jobs, .. } = state.work_space().ok()?;
             // Running jobs have taken a part of theirs already. Finding it out lists all files.
             let jobs = jobs.saturating_sub(if is_short { state.unfinished_bytes() } else { 0 });
-            Some(Self { log: free(log), state: free(state.path().into()), flush, jobs })
+            Some(Self { log: free(log), state: free(state.path().into()), flush, jobs, deletions })
         });
         measuring.await.ok().flatten()
     }
@@ -61,7 +65,7 @@ impl Room {
     /// A level ends only with half as much room again as it begins with.
     fn level(self, segment: u64, before: Level) -> Level {
         let after = |work: u64| self.log.min(self.state.saturating_sub(work));
-        let spare = after(self.flush + self.jobs);
+        let spare = after(self.flush + self.jobs + self.deletions);
         let limits = [
             (Level::Exhausted, after(self.flush), segment / 16),
             // Room for the deletions and compactions that free the disk.
@@ -167,11 +171,11 @@ enum Verdict {
 
 /// `active` are the voters that respond, including the `leader`, those that lag most first.
 ///
-/// A leader that `is_short` cannot keep the log for a paused follower. That one would then need a
-/// snapshot, for which it has no room, so it could not even learn of deletions.
+/// A paused follower `would_lose_the_log` that a leader with a short disk cannot keep. It would then
+/// need a snapshot, for which it has no room, so it could not even learn of deletions.
 fn judge(
     leader: MemberId,
-    is_short: bool,
+    would_lose_the_log: impl Fn(MemberId) -> bool,
     voters: usize,
     active: &[MemberId],
     is_full: impl Fn(MemberId) -> bool,
@@ -181,8 +185,10 @@ fn judge(
     match (full.last(), with_room.last()) {
         (Some(id), _) if with_room.len() <= voters / 2 => Verdict::Refuse(*id),
         (_, Some(id)) if full.contains(&leader) => Verdict::HandOver(*id),
-        (Some(id), _) if is_short => Verdict::Refuse(*id),
-        _ => Verdict::Accept,
+        _ => full
+            .into_iter()
+            .rfind(|id| would_lose_the_log(*id))
+            .map_or(Verdict::Accept, Verdict::Refuse),
     }
 }
 
@@ -206,7 +212,9 @@ async fn admit_writes(store: &Store) {
         active.sort_by_key(|id| (*id == local_id, view.matched.get(id).copied()));
         let is_full =
             |id| if id == local_id { space.level() >= Level::Full } else { space.is_peer_full(id) };
-        match judge(local_id, space.level() >= Level::Short, view.voters.len(), &active, is_full) {
+        let would_lose_the_log =
+            |id| space.level() >= Level::Short && !space.awaits_snapshot(id, view.term);
+        match judge(local_id, would_lose_the_log, view.voters.len(), &active, is_full) {
             _ if !view.is_leader => {}
             Verdict::Accept if is_new => {}
             Verdict::Accept => accept(store).await,
@@ -254,7 +262,9 @@ mod tests {
     #[test]
     fn levels_leave_room_for_rocksdb_and_end_later_than_they_begin() {
         use Level::{Ample, Exhausted, Full, Scarce, Short};
-        let level = |log, state, before| Room { log, state, flush: 16, jobs: 64 }.level(64, before);
+        let level = |log, state, before| {
+            Room { log, state, flush: 16, jobs: 40, deletions: 24 }.level(64, before)
+        };
         let falling = [336, 335, 175, 111, 19].map(|free| level(free, free, Ample));
         assert_eq!(falling, [Ample, Short, Scarce, Full, Exhausted]);
         let rising = [21, 127, 223, 463, 464].map(|free| level(free, free, Exhausted));
@@ -267,7 +277,7 @@ mod tests {
     fn writes_are_refused_only_if_every_quorum_has_a_full_member() {
         let verdict = |voters, active: &[u64], full: &[u64]| {
             let active: Vec<_> = active.iter().copied().map(MemberId).collect();
-            judge(MemberId(1), false, voters, &active, |id| full.contains(&id.0))
+            judge(MemberId(1), |_| false, voters, &active, |id| full.contains(&id.0))
         };
         assert_eq!(verdict(1, &[1], &[1]), Verdict::Refuse(MemberId(1)));
         assert_eq!(verdict(3, &[3, 2, 1], &[3]), Verdict::Accept);
@@ -281,9 +291,10 @@ mod tests {
     #[test]
     fn a_leader_with_a_short_disk_leaves_no_full_follower_behind() {
         let active = [3, 2, 1].map(MemberId);
-        let verdict = |full| judge(MemberId(1), true, 3, &active, |id| id.0 == full);
+        let verdict = |full| judge(MemberId(1), |id| id.0 != 2, 3, &active, |id| id.0 == full);
         assert_eq!(verdict(3), Verdict::Refuse(MemberId(3)));
         assert_eq!(verdict(1), Verdict::HandOver(MemberId(2)));
         assert_eq!(verdict(0), Verdict::Accept);
+        assert_eq!(verdict(2), Verdict::Accept, "it needs a snapshot already");
     }
 }

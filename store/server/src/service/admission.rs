@@ -24,6 +24,14 @@ pub(crate) enum Learner {
     Denied,
 }
 
+/// Sends the clients of a follower whose disk is full to another member.
+pub(super) fn check_not_paused(store: &Store) -> Result<(), Status> {
+    if store.space().is_paused() && !store.is_leader() {
+        return Err(Status::unavailable(TRY_ANOTHER));
+    }
+    Ok(())
+}
+
 /// Rejects a request that this member must not serve now.
 pub(crate) fn admit(store: &Store, metadata: &MetadataMap, learner: Learner) -> Result<(), Status> {
     if store.integrity().is_corrupt() {
@@ -34,8 +42,8 @@ pub(crate) fn admit(store: &Store, metadata: &MetadataMap, learner: Learner) -> 
         return Err(EtcdError::NotSupportedForLearner.into());
     }
     // What a learner may serve needs no current log.
-    if learner == Learner::Denied && store.space().is_paused() && !store.is_leader() {
-        return Err(Status::unavailable(TRY_ANOTHER));
+    if learner == Learner::Denied {
+        check_not_paused(store)?;
     }
     if let Some(version) = metadata.get(CLIENT_API_VERSION)
         && std::str::from_utf8(version.as_bytes()).is_err()

@@ -11,6 +11,7 @@ use kijabi_machine::LeaseId;
 use kijabi_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use tonic::{Status, Streaming};
 
+use super::admission::check_not_paused;
 use super::responses::{Sink, until_stopped};
 use crate::base::error::Error;
 use crate::base::framing::append_framed;
@@ -56,6 +57,7 @@ async fn renew_batch(
     credentials: Credentials,
     requests: Vec<Result<LeaseKeepAliveRequest, Status>>,
 ) -> Result<BatchResult, Status> {
+    check_not_paused(&store)?;
     // The header is made before the renewal: its revision must not be one at which a lease might be
     // gone already.
     let header = Some(store.current_header());

@@ -7,6 +7,7 @@ use std::process::Command;
 use etcd_client::{Client, DeleteOptions, GetOptions};
 
 use crate::damage::random_bytes;
+use crate::rejoin::metric;
 use crate::support::{Cluster, eventually};
 
 const VALUE_BYTES: usize = 100_000;
@@ -125,6 +126,8 @@ async fn one_full_member_leaves_the_writes_to_the_others_and_catches_up() {
     let mut cluster = start(3, &disks).await;
     let id = cluster.client(0).await.status().await.unwrap().header().unwrap().member_id();
     cluster.client(cluster.leader().await).await.move_leader(id).await.unwrap();
+    let lease = cluster.client(0).await.lease_grant(600, None).await.unwrap().id();
+    let (mut keeper, mut renewals) = cluster.client(0).await.lease_keep_alive(lease).await.unwrap();
     // More than its disk holds.
     for number in 0..300 {
         eventually("a put", || async {
@@ -139,6 +142,10 @@ async fn one_full_member_leaves_the_writes_to_the_others_and_catches_up() {
     let refusal = put(&mut full, 0).await.unwrap_err();
     assert!(refusal.contains("there is no connection available"), "{refusal}");
 
+    keeper.keep_alive().await.unwrap();
+    let refusal = renewals.message().await.unwrap_err().to_string();
+    assert!(refusal.contains("there is no connection available"), "{refusal}");
+
     // Now the quorum needs it.
     cluster.stop(2).await;
     eventually("a refusal", || async {
@@ -150,5 +157,47 @@ async fn one_full_member_leaves_the_writes_to_the_others_and_catches_up() {
     disks[0].mount("remount,size=200m");
     eventually("a put", || async { put(&mut cluster.client(0).await, 0).await.is_ok() }).await;
     assert_eq!(count(&cluster, 0).await, Some(300));
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn a_disk_full_of_long_keys_has_room_for_their_tombstones() {
+    let disks = [Disk::new()];
+    let cluster = start(1, &disks).await;
+    let mut client = cluster.client(0).await;
+    let refusal = loop {
+        if let Err(error) = client.put([b"k", &random_bytes(30_000)[..]].concat(), "", None).await {
+            break error.to_string();
+        }
+    };
+    assert!(refusal.contains(NO_SPACE), "{refusal}");
+    delete_and_compact(&cluster).await;
+    eventually("a put", || async { put(&mut cluster.client(0).await, 0).await.is_ok() }).await;
+    assert_eq!(count(&cluster, 0).await, Some(1));
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn short_disks_keep_the_log_for_a_member_that_restarts() {
+    let disks = [Disk::new(), Disk::new(), Disk::new()];
+    disks.iter().for_each(|disk| disk.mount("remount,size=40m"));
+    let mut cluster = start(3, &disks).await;
+    let leader = cluster.leader().await;
+    let (mut client, follower) = (cluster.client(leader).await, (leader + 1) % 3);
+    for number in 0..80 {
+        put(&mut client, number).await.unwrap();
+    }
+    cluster.stop(follower).await;
+    // Too little for a second copy of the data, and for its rewriting.
+    disks.iter().for_each(|disk| disk.mount("remount,size=32m"));
+    for number in 80..95 {
+        put(&mut client, number).await.unwrap();
+    }
+    cluster.restart(follower).await;
+    eventually("it catches up", || async { count(&cluster, follower).await == Some(95) }).await;
+    let snapshots = metric(cluster.member(follower), "etcd_network_snapshot_receive_success").await;
+    assert_eq!(snapshots, 0);
     cluster.shutdown().await;
 }

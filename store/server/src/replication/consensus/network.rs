@@ -385,6 +385,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let space = &self.network.space;
+        space.set_awaits_snapshot(self.target, Some(vote.leader_id.term));
         if space.is_peer_full(self.target) && !space.refuses_writes() {
             return Err(self.rpc_error(&Status::resource_exhausted("its disk is full")).into());
         }
@@ -425,6 +426,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let response = response.map_err(|status| self.rpc_error(&status))?;
         let vote = wire::to_vote(response.vote).map_err(|error| self.malformed(&error))?;
         transfer.installed();
+        self.network.space.set_awaits_snapshot(self.target, None);
         Ok(SnapshotResponse::new(vote))
     }
 

@@ -177,15 +177,20 @@ impl Compactor {
         self.wal.last_beyond(self.budget.retained_max).max(discarded)
     }
 
-    /// What all followers that respond have, if the disk is short. Theirs are probably short as well,
-    /// so the snapshot that they would need instead of the log might never fit.
-    fn matched_by_responding(&self, metrics: &RaftMetrics<TypeConfig>) -> LogIndex {
-        if self.space.level() < Level::Short {
+    /// What all followers have, if the disk is short. Theirs are probably short as well, so the
+    /// snapshot that they would need instead of the log might never fit. A scarce disk waits only for
+    /// those that respond.
+    fn matched_by_followers(&self, metrics: &RaftMetrics<TypeConfig>) -> LogIndex {
+        let level = self.space.level();
+        if level < Level::Short {
             return LogIndex::MAX;
         }
         let view = MembershipView::from_metrics(metrics);
-        let responding = view.matched.iter().filter(|(id, _)| view.is_active(**id, self.timeout));
-        responding.map(|(_, index)| *index).min().unwrap_or(LogIndex::MAX)
+        let is_awaited = |id: MemberId| {
+            id != metrics.id && (level == Level::Short || view.is_active(id, self.timeout))
+        };
+        let awaited = view.matched.iter().filter(|(id, _)| is_awaited(**id));
+        awaited.map(|(_, index)| *index).min().unwrap_or(LogIndex::MAX)
     }
 
     /// The last entry to purge now, if any.
@@ -209,7 +214,7 @@ impl Compactor {
             .max(self.wal.last_beyond(self.budget.retained));
         let up_to = target
             .min(Some(self.retention.purgeable_index(matched)))
-            .min(Some(self.matched_by_responding(metrics)))
+            .min(Some(self.matched_by_followers(metrics)))
             .max(self.overdue_index())?
             .min(snapshot);
         let is_urgent = self.budget != self.normal || self.overdue_index() >= Some(first);

@@ -277,8 +277,7 @@ impl Peer for PeerService {
         let response = self.0.raft.append_entries(rpc).await.map_err(stopped)?;
         let space = &self.0.parts.node.space;
         if !matches!(response, Err(AppendError::HigherVote(_))) {
-            // An older leader would never let a paused member take the deletions that free it.
-            space.set_refuses_writes(refuses_writes.unwrap_or(space.level() >= Level::Full));
+            space.follow(refuses_writes);
         }
         match &response {
             // It falls behind, so its clients must find it leaderless and move their watches.
