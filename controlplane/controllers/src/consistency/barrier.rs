@@ -14,13 +14,43 @@ use kube::api::{ApiResource, DynamicObject, ListParams, ObjectList, ObjectMeta};
 use kube::core::{PartialObjectMeta, Request};
 use kube::{Client, Resource};
 
-use crate::error::{Error, ignore_not_found, message_of};
+use crate::error::{Error, code_of, message_of};
 
 /// How long a list, or the wait for a late watch, holds a worker.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(10);
 const POLL: Backoff = Backoff { min: Duration::from_millis(2), max: Duration::from_millis(100) };
 
 type Visit<'a> = dyn FnMut(ObjectMeta) + Send + 'a;
+
+/// What a list says about the objects that a copy of a resource lacks.
+#[derive(Default)]
+pub(crate) struct Unseen {
+    /// The list's resource version.
+    pub(crate) listed: u64,
+    /// Of the object that was written last.
+    pub(crate) newest_name: String,
+    newest: u64,
+}
+
+impl Unseen {
+    /// Waits until a `version` like [`Cache::version`] shows that the copy has these objects.
+    pub(crate) async fn wait(
+        &self,
+        resource: &ApiResource,
+        version: &(dyn Fn() -> u64 + Sync),
+        most: Duration,
+    ) -> Result<(), Error> {
+        let reached = async {
+            let mut pause = POLL.min;
+            while version() < self.newest {
+                tokio::time::sleep(pause).await;
+                pause = POLL.after(pause);
+            }
+        };
+        let late = |_| Error::Retry(format!("the watch of {} is late", resource.plural));
+        tokio::time::timeout(most, reached).await.map_err(late)
+    }
+}
 
 /// Waits until a cache of all objects of a kind has those that `namespace` has now.
 pub(crate) async fn wait<K: Resource<DynamicType = ()> + Send + Sync + 'static>(
@@ -28,28 +58,27 @@ pub(crate) async fn wait<K: Resource<DynamicType = ()> + Send + Sync + 'static>(
     cache: &Cache<K>,
     namespace: &str,
 ) -> Result<(), Error> {
-    wait_for(client, &ApiResource::erase::<K>(&()), namespace, &|| cache.version()).await
+    let resource = ApiResource::erase::<K>(&());
+    let unseen = unseen(client, &resource, namespace, cache.version()).await?;
+    unseen.wait(&resource, &|| cache.version(), WAIT_MAX).await
 }
 
-/// The same for any copy of a resource that has a `version` like [`Cache::version`].
-pub(crate) async fn wait_for(
+/// Lists the objects of `namespace` that a copy at `version` lacks.
+pub(crate) async fn unseen(
     client: &Client,
     resource: &ApiResource,
     namespace: &str,
-    version: &(dyn Fn() -> u64 + Sync),
-) -> Result<(), Error> {
-    let mut newest = 0;
-    let mut note = |meta: ObjectMeta| newest = newest.max(version_of(&meta));
-    each_unseen(client, resource, namespace, version(), &mut note).await?;
-    let reached = async {
-        let mut pause = POLL.min;
-        while version() < newest {
-            tokio::time::sleep(pause).await;
-            pause = POLL.after(pause);
+    version: u64,
+) -> Result<Unseen, Error> {
+    let mut unseen = Unseen::default();
+    let mut note = |meta: ObjectMeta| {
+        if version_of(&meta) > unseen.newest {
+            (unseen.newest, unseen.newest_name) =
+                (version_of(&meta), meta.name.unwrap_or_default());
         }
     };
-    let late = |_| Error::Retry(format!("the watch of {} is late", resource.plural));
-    tokio::time::timeout(WAIT_MAX, reached).await.map_err(late)
+    let listed = list_in_time(client, resource, namespace, version, &mut note).await?;
+    Ok(Unseen { listed, ..unseen })
 }
 
 /// Visits at least the objects that a cache at `version` lacks; in all namespaces if `namespace` is
@@ -61,10 +90,22 @@ pub(crate) async fn each_unseen(
     version: u64,
     visit: &mut Visit<'_>,
 ) -> Result<(), Error> {
+    list_in_time(client, resource, namespace, version, visit).await.map(drop)
+}
+
+/// Returns the list's resource version, or `version` if the kind is not served.
+async fn list_in_time(
+    client: &Client,
+    resource: &ApiResource,
+    namespace: &str,
+    version: u64,
+    visit: &mut Visit<'_>,
+) -> Result<u64, Error> {
     let path = DynamicObject::url_path(resource, (!namespace.is_empty()).then_some(namespace));
     let list = Box::pin(list(client, &path, version, visit));
-    let why = match tokio::time::timeout(WAIT_MAX, list).await.map(ignore_not_found) {
-        Ok(Ok(())) => return Ok(()),
+    let why = match tokio::time::timeout(WAIT_MAX, list).await {
+        Ok(Ok(listed)) => return Ok(listed),
+        Ok(Err(error)) if code_of(&error) == 404 => return Ok(version),
         Ok(Err(error)) => message_of(&error),
         Err(elapsed) => elapsed.to_string(),
     };
@@ -76,7 +117,7 @@ async fn list(
     path: &str,
     version: u64,
     visit: &mut Visit<'_>,
-) -> kube::Result<()> {
+) -> kube::Result<u64> {
     let mut params = ListParams::default().limit(LIST_PAGE_OBJECTS);
     loop {
         let mut request =
@@ -89,7 +130,7 @@ async fn list(
         }
         params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
         if params.continue_token.is_none() {
-            return Ok(());
+            return Ok(page.metadata.resource_version.and_then(|it| it.parse().ok()).unwrap_or(0));
         }
     }
 }

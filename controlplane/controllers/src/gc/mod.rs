@@ -22,7 +22,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
 use self::graph::Graph;
-pub(crate) use self::object_counts::ObjectCounts;
+pub(crate) use self::object_counts::{CountChange, ObjectCounts};
 use self::reconcile::Collector;
 use crate::discovery::ServedKinds;
 use crate::{Context, worker};

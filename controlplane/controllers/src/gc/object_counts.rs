@@ -15,11 +15,24 @@ use crate::discovery::ServedKind;
 type Listener = Box<dyn Fn(&str) + Send + Sync>;
 /// Called with an object's namespace and name.
 type RemovalListener = Box<dyn Fn(&str, &str) + Send + Sync>;
+type CountListener = Box<dyn Fn(&CountChange<'_>) + Send + Sync>;
+
+/// An object has come or gone.
+pub(crate) struct CountChange<'a> {
+    pub(crate) group: &'a str,
+    pub(crate) kind: &'a str,
+    pub(crate) namespace: &'a str,
+    /// How many there are now.
+    pub(crate) count: usize,
+    /// The resource version of an object that is seen for the first time, or else 0.
+    pub(crate) version: u64,
+}
 
 #[derive(Default)]
 pub(crate) struct ObjectCounts {
     state: Mutex<State>,
     listeners: RwLock<Vec<Listener>>,
+    count_listeners: Mutex<Vec<CountListener>>,
     /// Each with its kind.
     removal_listeners: RwLock<Vec<(&'static str, RemovalListener)>>,
 }
@@ -38,6 +51,11 @@ impl ObjectCounts {
     /// Calls `listener` for each later change. It must not block.
     pub(crate) fn subscribe(&self, listener: impl Fn(&str) + Send + Sync + 'static) {
         self.listeners.write().push(Box::new(listener));
+    }
+
+    /// The same with the new count, also before the kind has listed.
+    pub(crate) fn on_count(&self, listener: impl Fn(&CountChange<'_>) + Send + Sync + 'static) {
+        self.count_listeners.lock().push(Box::new(listener));
     }
 
     /// The same, but only when an object of this kind is gone.
@@ -73,28 +91,36 @@ impl ObjectCounts {
         self.state.lock().versions.entry(key).or_default().clone()
     }
 
-    pub(super) fn add(&self, object: &Identity) {
-        self.change(object, |count| count + 1);
+    pub(super) fn add(&self, object: &Identity, version: u64) {
+        self.change(object, version, |count| count + 1);
     }
 
     pub(super) fn remove(&self, object: &Identity) {
-        self.change(object, |count| count.saturating_sub(1));
+        self.change(object, 0, |count| count.saturating_sub(1));
         for (_, listener) in self.removal_listeners.read().iter().filter(|it| it.0 == object.kind) {
             listener(object.namespace.as_deref().unwrap_or_default(), &object.name);
         }
     }
 
-    fn change(&self, object: &Identity, change: impl FnOnce(usize) -> usize) {
+    fn change(&self, object: &Identity, version: u64, change: impl FnOnce(usize) -> usize) {
         let Some(namespace) = &object.namespace else { return };
         let group = object.group().to_owned();
         let key = (group, object.kind.clone(), namespace.clone());
-        {
+        // Held until the listeners have run, so that they get the counts in order.
+        let listeners = self.count_listeners.lock();
+        let count = {
             let counts = &mut self.state.lock().counts;
-            match change(counts.get(&key).copied().unwrap_or(0)) {
+            let count = change(counts.get(&key).copied().unwrap_or(0));
+            match count {
                 0 => drop(counts.remove(&key)),
                 count => drop(counts.insert(key, count)),
             }
-        }
+            count
+        };
+        let (group, kind) = (object.group(), object.kind.as_str());
+        let change = CountChange { group, kind, namespace, count, version };
+        listeners.iter().for_each(|listener| listener(&change));
+        drop(listeners);
         self.notify(namespace);
     }
 
@@ -130,7 +156,7 @@ mod tests {
             name: "b".into(),
             uid: "1".into(),
         };
-        object_counts.add(&boat);
+        object_counts.add(&boat, 1);
         assert_eq!(object_counts.count("example.com", "boats", "g"), None);
         let resource = ApiResource {
             group: "example.com".into(),
@@ -140,7 +166,7 @@ mod tests {
             plural: "boats".into(),
         };
         object_counts.listed(&ServedKind { resource, is_namespaced: true, verbs: Vec::new() });
-        object_counts.add(&boat);
+        object_counts.add(&boat, 1);
         assert_eq!(object_counts.count("example.com", "boats", "g"), Some(2));
         object_counts.remove(&boat);
         assert_eq!(object_counts.count("example.com", "boats", "g"), Some(1));

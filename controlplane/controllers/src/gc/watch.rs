@@ -55,7 +55,7 @@ pub(super) fn start(shared: Arc<Shared>, pods: Arc<Cache<PodView>>, term: Shutdo
     let (progress, cache) = (shared.object_counts.progress(&resource), Arc::downgrade(&pods));
     pods.subscribe(move |change| match &change.new {
         Some(pod) => {
-            to.upsert(&resource, &pod.metadata);
+            to.upsert(&resource, &pod.metadata, change.old.is_none());
             progress.store(cache.upgrade().map_or(0, |it| it.version()), Ordering::Release);
         }
         None => to.remove(change.latest().metadata.uid.as_deref().unwrap_or_default()),
@@ -199,7 +199,9 @@ impl Shared {
         listed.send_replace(true);
     }
 
-    fn upsert(&self, resource: &ApiResource, meta: &ObjectMeta) -> Option<String> {
+    /// `is_first` is false for an object that its watch has shown before. If the watch is late, a live
+    /// read may have removed it meanwhile.
+    fn upsert(&self, resource: &ApiResource, meta: &ObjectMeta, is_first: bool) -> Option<String> {
         let uid = meta.uid.clone()?;
         let unchanged = self.graph.lock().if_unchanged(&resource.api_version, &resource.kind, meta);
         if let Some(work) = unchanged {
@@ -215,7 +217,7 @@ impl Shared {
             (work, new)
         };
         if let Some(new) = new {
-            self.object_counts.add(&new);
+            self.object_counts.add(&new, if is_first { version_of(meta) } else { 0 });
         }
         self.add(work);
         Some(uid)
@@ -265,7 +267,7 @@ async fn follow(shared: Arc<Shared>, kind: ServedKind, listed: watch::Sender<boo
             Event::InitApply(object) => {
                 let meta = meta_of(object);
                 newest = newest.max(version_of(&meta));
-                seen.extend(shared.upsert(&kind.resource, &meta));
+                seen.extend(shared.upsert(&kind.resource, &meta, is_first(&known, &meta)));
             }
             Event::InitDone => {
                 for uid in known.difference(&seen) {
@@ -277,7 +279,8 @@ async fn follow(shared: Arc<Shared>, kind: ServedKind, listed: watch::Sender<boo
             }
             Event::Apply(object) => {
                 let meta = meta_of(object);
-                known.extend(shared.upsert(&kind.resource, &meta));
+                let uid = shared.upsert(&kind.resource, &meta, is_first(&known, &meta));
+                known.extend(uid);
                 progress.store(version_of(&meta), Ordering::Release);
             }
             Event::Delete(object) => {
@@ -291,6 +294,10 @@ async fn follow(shared: Arc<Shared>, kind: ServedKind, listed: watch::Sender<boo
             }
         }
     }
+}
+
+fn is_first(known: &BTreeSet<String>, meta: &ObjectMeta) -> bool {
+    meta.uid.as_ref().is_some_and(|uid| !known.contains(uid))
 }
 
 /// An object that cannot be decoded still exists, so its dependents stay.
