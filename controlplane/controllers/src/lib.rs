@@ -46,6 +46,7 @@ mod podautoscaler;
 mod podcertificatecleaner;
 mod podgc;
 mod pods;
+mod refused;
 mod replicaset;
 mod resourceclaim;
 mod resourcequota;
@@ -158,6 +159,7 @@ struct Context {
     client: kube::Client,
     identities: Arc<Identities>,
     caches: Arc<Caches>,
+    refused: Arc<refused::Refused>,
     term: Shutdown,
     identity: String,
     /// The controllers' work, which ends with the term.
@@ -171,6 +173,7 @@ impl Context {
             client: options.client.clone(),
             identities: Arc::new(identities),
             caches: Arc::default(),
+            refused: Arc::default(),
             term: term.clone(),
             identity: options.identity.clone(),
             workers: Arc::default(),
@@ -300,6 +303,7 @@ async fn run_term(options: Arc<Options>, range: nodeipam::Range, tuning: Tuning,
         csrsigning::start(&context.account("certificate-controller"), signing);
     }
     clusterroleaggregation::start(&context.account("clusterrole-aggregation-controller"));
+    refused::start(&context);
     resourcequota::start(&context.account("resourcequota-controller"), &object_counts);
     gc::start(&context.account("generic-garbage-collector"), object_counts);
     context.caches.watch(&context.client, &term);

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
-use kijabi_client::Key;
 use kijabi_client::events::{EventType, Recorder};
 use kijabi_client::pod_view::PodView;
+use kijabi_client::{Key, WorkQueue};
 use kube::api::{Api, DeleteParams, ObjectMeta, PostParams, Preconditions};
 use kube::core::Request;
 use kube::{Client, Resource};
@@ -39,6 +39,8 @@ pub(crate) struct PodControl {
     pub(crate) writes: OwnWrites<PodView>,
     pub(crate) events: Recorder,
     pub(crate) event_format: EventFormat,
+    /// The owners' queue.
+    pub(crate) queue: Arc<WorkQueue<Key>>,
     pub(crate) owners: Mutex<BTreeMap<Key, Creations>>,
 }
 
@@ -174,6 +176,8 @@ impl PodControl {
         self.writes.record(&Key::of(owner), answer.as_ref());
         match answer {
             Ok(made) => {
+                // After progress, a failure is the first again.
+                self.queue.forget(&Key::of(owner));
                 let name = made.name.unwrap_or_default();
                 if let Some(known) = self.owners.lock().get_mut(&Key::of(owner)) {
                     known.churn.created();

@@ -19,7 +19,7 @@ use kijabi_common::{clock, tasks};
 
 use self::reconcile::CronJobs;
 use crate::owner::controller_of;
-use crate::{Context, limits, worker};
+use crate::{Context, refused};
 
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
@@ -49,7 +49,7 @@ pub(crate) fn start(context: &Context) {
         events: context.recorder("cronjob-controller"),
     });
     caches.resync::<CronJob>(&queue);
-    worker::spawn(context, caches, controller, queue, limits::WORKERS);
+    refused::spawn(context, caches, controller, queue);
 }
 
 fn on_cron_job(change: &ObjectChange<CronJob>, queue: &WorkQueue<Key>) {

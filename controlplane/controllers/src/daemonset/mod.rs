@@ -22,7 +22,7 @@ use self::retries::FailedPodsBackoff;
 use crate::history::{self, Revisioned};
 use crate::pod_control::{EventFormat, PodControl};
 use crate::pod_owner::{self, PodOwner};
-use crate::{Context, limits, worker};
+use crate::{Context, limits, refused};
 
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
@@ -52,11 +52,12 @@ pub(crate) fn start(context: &Context) {
             client: context.client.clone(),
             writes: context.own_writes(),
             events: context.recorder("daemonset-controller"),
+            queue: queue.clone(),
             owners: Default::default(),
             event_format: EventFormat::Common,
         },
     });
-    worker::spawn(context, caches, controller, queue, limits::WORKERS);
+    refused::spawn(context, caches, controller, queue);
 }
 
 impl PodOwner for DaemonSet {

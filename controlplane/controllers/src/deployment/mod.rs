@@ -25,7 +25,7 @@ use kube::core::{Selector, SelectorExt as _};
 use self::reconcile::Deployments;
 use crate::consistency::AlteredUpdates;
 use crate::owner::controller_of;
-use crate::{Context, limits, template, worker};
+use crate::{Context, refused, template};
 
 /// The longest name of a ReplicaSet.
 const NAME_MAX: usize = 253;
@@ -82,7 +82,7 @@ pub(crate) fn start(context: &Context) {
         }),
         events: context.recorder("deployment-controller"),
     });
-    worker::spawn(context, caches, controller, queue, limits::WORKERS);
+    refused::spawn(context, caches, controller, queue);
 }
 
 fn owner_key(set: &ReplicaSet) -> Option<Key> {

@@ -16,7 +16,7 @@ use kube::api::{Api, PostParams};
 use self::plan::{own_volumes, plan};
 use crate::error::{Error, code_of, message_of};
 use crate::worker::Reconcile;
-use crate::{Context, limits, worker};
+use crate::{Context, refused};
 
 struct EphemeralVolumes {
     client: Client,
@@ -45,7 +45,7 @@ pub(crate) fn start(context: &Context) {
     caches.resync::<PodView>(&queue);
     let events = context.recorder("ephemeral_volume");
     let controller = EphemeralVolumes { client: context.client.clone(), pods, claims, events };
-    worker::spawn(context, caches, Arc::new(controller), queue, limits::WORKERS);
+    refused::spawn(context, caches, Arc::new(controller), queue);
 }
 
 impl Reconcile for EphemeralVolumes {

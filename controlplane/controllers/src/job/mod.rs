@@ -30,7 +30,7 @@ pub(crate) use self::condition::{COMPLETE, finished_condition};
 use self::reconcile::Jobs;
 use crate::pod_control::{EventFormat, PodControl};
 use crate::pod_owner::{self, PodOwner};
-use crate::{Context, limits, owner, worker};
+use crate::{Context, limits, owner, refused};
 
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
@@ -44,11 +44,12 @@ pub(crate) fn start(context: &Context) {
             client: context.client.clone(),
             writes: context.own_writes(),
             events: context.recorder("job-controller"),
+            queue: queue.clone(),
             owners: Default::default(),
             event_format: EventFormat::Common,
         },
     });
-    worker::spawn(context, caches, controller, queue, limits::WORKERS);
+    refused::spawn(context, caches, controller, queue);
     orphans::start(context);
 }
 

@@ -19,7 +19,7 @@ use serde::Serialize;
 use self::reconcile::ReplicaSets;
 use crate::pod_control::{EventFormat, PodControl};
 use crate::pod_owner::{self, PodOwner};
-use crate::{Context, limits, worker};
+use crate::{Context, refused};
 
 /// A ReplicaSet or a ReplicationController.
 pub(crate) trait Replicated: PodOwner + Serialize {
@@ -44,11 +44,12 @@ pub(crate) fn start<O: Replicated>(context: &Context) {
             client: context.client.clone(),
             writes: context.own_writes(),
             events: context.recorder(O::NAMES.1),
+            queue: queue.clone(),
             owners: Default::default(),
             event_format: EventFormat::Common,
         },
     });
-    worker::spawn(context, caches, controller, queue, limits::WORKERS);
+    refused::spawn(context, caches, controller, queue);
 }
 
 impl PodOwner for ReplicaSet {

@@ -16,7 +16,7 @@ use kijabi_client::{Key, WorkQueue};
 use self::reconcile::ResourceClaims;
 use crate::caches::Watched;
 use crate::owner::controller_uid;
-use crate::{Context, limits, worker};
+use crate::{Context, refused};
 
 /// An item of the work queue.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +31,13 @@ impl fmt::Display for Work {
             Self::Pod(key) => write!(f, "pod:{key}"),
             Self::Claim(key) => write!(f, "claim:{key}"),
         }
+    }
+}
+
+impl refused::Namespaced for Work {
+    fn namespace(&self) -> &str {
+        let (Self::Pod(key) | Self::Claim(key)) = self;
+        &key.namespace
     }
 }
 
@@ -87,5 +94,5 @@ pub(crate) fn start(context: &Context) {
     });
     let (client, events) = (context.client.clone(), context.recorder("resource_claim"));
     let controller = ResourceClaims { client, pods, claims, templates, events };
-    worker::spawn(context, caches, Arc::new(controller), queue, limits::WORKERS);
+    refused::spawn(context, caches, Arc::new(controller), queue);
 }

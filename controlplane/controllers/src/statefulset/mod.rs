@@ -23,7 +23,7 @@ use self::storage::Storage;
 use crate::history::{self, Revisioned};
 use crate::pod_control::{EventFormat, PodControl};
 use crate::pod_owner::{self, PodOwner};
-use crate::{Context, limits, worker};
+use crate::{Context, refused};
 
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
@@ -54,6 +54,7 @@ pub(crate) fn start(context: &Context) {
             client: context.client.clone(),
             writes: context.own_writes(),
             events: events.clone(),
+            queue: queue.clone(),
             owners: Default::default(),
             event_format: EventFormat::OfStatefulSets,
         },
@@ -63,7 +64,7 @@ pub(crate) fn start(context: &Context) {
             events,
         },
     });
-    worker::spawn(context, caches, controller, queue, limits::WORKERS);
+    refused::spawn(context, caches, controller, queue);
 }
 
 impl PodOwner for StatefulSet {
