@@ -294,16 +294,29 @@
     - delete: [CustomResourceDefinition]
     - {edit: CustomResourceDefinition, edits: [{metadata: {finalizers: null}}, {metadata: {labels: {app: v$R}}}]}
 
+# The owners and users want several times what the quota allows. The runner's objects of one second do not fit.
 - name: quotas
-  resources: [pods, secrets, services, resourcequotas]
+  resources: [pods, pods, secrets, services, resourcequotas, resourcequotas]
   fixtures:
-    - {apiVersion: v1, kind: ResourceQuota, metadata: *app, spec: {hard: {pods: "3", services: "1", count/secrets: "2", configmaps: "35"}}}
+    - &quota {apiVersion: v1, kind: ResourceQuota, metadata: *app, spec: {hard: {pods: "3", services: "1", count/secrets: "2", configmaps: "7"}}}
   runner: {apiVersion: v1, kind: ConfigMap, metadata: *numbered}
   actions:
+    - {manage: *quota, edits: [{spec: {hard: {pods: "4"}}}]}
     - {manage: *replicaset, edits: [*scale]}
-    - {manage: {apiVersion: v1, kind: Pod, metadata: *numbered, spec: *pod}, names: 5}
-    - {manage: {apiVersion: v1, kind: Secret, metadata: *numbered}, names: 5}
+    - manage:
+        apiVersion: apps/v1
+        kind: StatefulSet
+        metadata: {namespace: $NS, name: db}
+        spec: {replicas: 2, podManagementPolicy: Parallel, selector: {matchLabels: {app: db}}, template: {metadata: {labels: {app: db}}, spec: *pod}}
+      edits: [*scale]
+    - {manage: {apiVersion: batch/v1, kind: Job, metadata: *numbered, spec: *job}, names: 3}
+    - &limited-pod {manage: {apiVersion: v1, kind: Pod, metadata: *numbered, spec: *pod}, names: 5}
+    - *limited-pod
+    - &limited-secret {manage: {apiVersion: v1, kind: Secret, metadata: *numbered}, names: 5}
+    - *limited-secret
     - {manage: {apiVersion: v1, kind: Service, metadata: *numbered, spec: {ports: [{port: 80}]}}, names: 3}
+    - delete: [Pod]
+    - delete: [Pod, Secret, Service]
 
 # Values that are easily lost: zeros, large numbers, bytes, unions and escapes.
 - name: content

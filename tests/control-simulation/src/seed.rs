@@ -105,9 +105,10 @@ async fn simulate(seed: u64, span: Duration) -> String {
     }
     let (actions, trace) = (actions.iter().sum::<usize>(), with(|kernel| kernel.trace.finish()));
     format!(
-        "{title}, {} s, {actions} actions, {faults} faults, {} lists, {} revisions, trace {trace:016x}",
+        "{title}, {} s, {actions} actions, {faults} faults, {} lists, {} full quotas, {} revisions, trace {trace:016x}",
         now().as_secs(),
         readings.len(),
+        world.rules.quotas.fills,
         world.revision
     )
 }

@@ -18,6 +18,14 @@ fn drawn_seeds_keep_the_rules() {
 }
 
 #[test]
+fn the_quotas_of_their_theme_fill_up_under_faults() {
+    let text = simulate(&["8"]);
+    let (before, _) = text.split_once(" full quotas").expect("a verdict");
+    let fills: usize = before.rsplit(' ').next().unwrap().parse().unwrap();
+    assert!(text.starts_with("seed 8: quotas") && fills >= 3, "{text}");
+}
+
+#[test]
 fn a_seed_replays_to_the_same_trace() {
     // This seed has both working webhooks.
     let first = simulate(&["24", "--seconds=15"]);

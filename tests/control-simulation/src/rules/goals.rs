@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::limits::{LIMITED, is_healthy, usage};
+use super::limits::is_healthy;
+use super::quotas::{LIMITED, is_full, usage};
 use crate::object::{Object, items, number, text};
 use crate::state::Objects;
 
@@ -36,7 +37,13 @@ fn goal(objects: &Objects, it: &Object) -> Goal {
         "Deployment" | "ReplicaSet" | "ReplicationController" | "StatefulSet" | "DaemonSet" => {
             workload(objects, it)
         }
-        "Job" => want(it.is("Complete") || it.is("Failed") || it.is("Suspended"), "has not ended"),
+        "Job" => {
+            let waits = is_full(objects, &it.namespace) && number(&status["active"]) == 0;
+            want(
+                it.is("Complete") || it.is("Failed") || it.is("Suspended") || waits,
+                "has not ended",
+            )
+        }
         "Service" if spec["selector"].is_object() && it.namespace != "kube-system" => {
             service(objects, it)
         }
@@ -146,9 +153,7 @@ fn workload(objects: &Objects, it: &Object) -> Goal {
         _ => (number(&it["spec"]["replicas"]), &status["readyReplicas"]),
     };
     want(number(shown) == ready, "has a wrong status")?;
-    let is_full = objects.within("ResourceQuota", &it.namespace).any(|quota| {
-        usage(objects, "Pod", &it.namespace) >= number(&quota["spec"]["hard"]["pods"])
-    });
+    let is_full = is_full(objects, &it.namespace);
     want(count == wanted || count < wanted && is_full, "has a wrong number of pods")?;
     let image = &it["spec"]["template"]["spec"]["containers"][0]["image"];
     want(

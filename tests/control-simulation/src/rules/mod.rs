@@ -6,6 +6,7 @@ mod jobs;
 mod limits;
 mod nodes;
 mod owners;
+mod quotas;
 
 use crate::state::{Change, Objects};
 
@@ -24,6 +25,7 @@ pub(crate) use ensure;
 pub(crate) struct Rules {
     pub(crate) owners: owners::Owners,
     pub(crate) limits: limits::Limits,
+    pub(crate) quotas: quotas::Quotas,
     holders: holders::Holders,
     jobs: jobs::Jobs,
     nodes: nodes::Nodes,
@@ -35,6 +37,7 @@ impl Rules {
         self.holders.check(objects, change);
         self.owners.check(objects, change);
         self.limits.check(objects, change);
+        self.quotas.check(objects, change, self.limits.was_slow_after(change.at));
         self.jobs.check(objects, change);
         self.nodes.check(objects, change);
     }
