@@ -1,4 +1,4 @@
-//! The sections that need a control plane: applications, their growth, the ingress and DNS.
+//! The sections that need a control plane: applications, their growth, lists, the ingress and DNS.
 
 use std::any::Any;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use crate::apiserver::config_maps;
 use crate::cluster::edge::Edge;
 use crate::cluster::report::Report;
-use crate::cluster::{self, PEER_PROGRAMS};
+use crate::cluster::{self, PEER_PROGRAMS, lists};
 
 const GROWTH: u32 = 10;
 /// The share of all CPU time above which the hollow nodes count as the bottleneck.
@@ -27,7 +27,7 @@ pub(crate) struct Sections;
 impl Kubernetes for Sections {
     fn peers(&self, options: &Options, section: Section) -> &'static [&'static str] {
         match section {
-            Section::Cluster if options.kubernetes_rounds > 0 => &PEER_PROGRAMS,
+            Section::Cluster | Section::Lists if options.kubernetes_rounds > 0 => &PEER_PROGRAMS,
             Section::Ingress => &["nginx"],
             Section::Dns => &["coredns"],
             _ => &[],
@@ -38,6 +38,7 @@ impl Kubernetes for Sections {
         match section {
             Section::Cluster => rollouts(run).boxed_local(),
             Section::Growth => growth(run).boxed_local(),
+            Section::Lists => large_lists(run).boxed_local(),
             _ => edge(run, section).boxed_local(),
         }
     }
@@ -68,13 +69,17 @@ struct Turn {
     options: cluster::Options,
 }
 
-async fn rollouts(run: &mut Run<'_>) {
-    let rounds = run.options.kubernetes_rounds;
-    let mut found = Vec::new();
+/// The paths of Kubernetes' programs, if it is to run.
+async fn kubernetes(run: &mut Run<'_>) -> Option<[PathBuf; 4]> {
+    let (rounds, mut found) = (run.options.kubernetes_rounds, Vec::new());
     for name in PEER_PROGRAMS.iter().filter(|_| rounds > 0) {
         found.extend(run.peer(name).await);
     }
-    let programs: Option<[PathBuf; 4]> = found.try_into().ok();
+    found.try_into().ok()
+}
+
+async fn rollouts(run: &mut Run<'_>) {
+    let (programs, rounds) = (kubernetes(run).await, run.options.kubernetes_rounds);
     let count = run.options.applications;
     let section = format!("{count} applications on {} nodes", run.options.nodes);
     let peer = programs.is_some().then_some(("Kubernetes", rounds));
@@ -83,6 +88,36 @@ async fn rollouts(run: &mut Run<'_>) {
         Ok(samples(&applications(run, side, count, false, programs).await?))
     })
     .await;
+}
+
+async fn large_lists(run: &mut Run<'_>) {
+    let (programs, rounds) = (kubernetes(run).await, run.options.kubernetes_rounds);
+    let objects = lists::OBJECTS * run.options.load_size / 100;
+    let section = format!("eight lists of {objects} objects of 40 kB");
+    let peer = programs.is_some().then_some(("Kubernetes", rounds));
+    run.in_turns(&section, run.options.rounds, peer, async |run, side| {
+        let programs = programs.as_ref().filter(|_| side == Side::Peer);
+        let data = TempDir::new_in(&run.data)?;
+        let directory = data.path().join("cluster");
+        Ok(list_samples(&lists::turn(run.kijabi(side), directory, objects, programs).await?))
+    })
+    .await;
+}
+
+fn list_samples(report: &lists::Report) -> Vec<Sample> {
+    let mut samples = vec![Sample::cost("elections", report.elections as f64)];
+    for form in &report.forms {
+        let (name, load) = (form.name, format!("lists: {}", form.name));
+        samples.extend([
+            Sample::cost(format!("{name}: growth of memory, MiB"), form.growth_mib)
+                .of(&load, Metric::Memory),
+            Sample::cost(format!("{name}: CPU a list, ms"), form.cpu_ms_per_list)
+                .of(&load, Metric::Cpu),
+            Sample::cost(format!("{name}: a quiet client's p99, ms"), form.quiet_p99_ms)
+                .of(&load, Metric::Latency),
+        ]);
+    }
+    samples
 }
 
 async fn growth(run: &mut Run<'_>) {

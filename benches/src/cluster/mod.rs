@@ -6,6 +6,7 @@
 mod applications;
 mod deployments;
 pub(crate) mod edge;
+pub(crate) mod lists;
 mod manifests;
 mod observe;
 mod peer;

@@ -48,7 +48,7 @@ impl Report {
     }
 }
 
-fn is_control_plane(role: &str) -> bool {
+pub(super) fn is_control_plane(role: &str) -> bool {
     role != "agent" && role != "bench"
 }
 

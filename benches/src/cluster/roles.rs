@@ -200,6 +200,15 @@ impl Roles {
         Sample { at: clock::now(), processes, device_bytes: self.device_bytes().unwrap_or(0) }
     }
 
+    /// Lowers each role's peak of memory to its present use.
+    pub(super) fn reset_peaks(&self) -> anyhow::Result<()> {
+        for (role, child) in self.children.lock().iter() {
+            fs::write(format!("/proc/{}/clear_refs", child.id()), "5")
+                .with_context(|| format!("cannot reset the peak memory of {role}"))?;
+        }
+        Ok(())
+    }
+
     fn device_bytes(&self) -> Option<u64> {
         const SECTOR_BYTES: u64 = 512;
         let device = rustix::fs::stat(&self.directory).ok()?.st_dev;

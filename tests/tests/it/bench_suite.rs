@@ -53,12 +53,12 @@ fn each_section_is_reported_and_a_peer_that_fails_is_named() {
         fs::set_permissions(peers.join(name), fs::Permissions::from_mode(0o755)).unwrap();
     }
     let flags = "--json --rounds=1 --each=2s --members=1 --nodes=3 --applications=6 --clients=3";
-    let flags = format!("{flags} --sections=store,cluster,ingress,dns");
+    let flags = format!("{flags} --sections=store,cluster,lists,ingress,dns --load-size=1");
     let output = process::run(suite(&out, &flags).arg("--peers").arg(&peers));
     let log = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && log.contains("--clients has no effect"), "{log}");
     let results: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let cluster = "6 applications on 3 nodes";
+    let (cluster, lists) = ("6 applications on 3 nodes", "eight lists of 10 objects of 40 kB");
     for (section, name, failed) in [
         ("store of 1", "1 client: puts a second", None),
         ("store of 1", "1,000 clients: gets a second", None),
@@ -66,6 +66,7 @@ fn each_section_is_reported_and_a_peer_that_fails_is_named() {
         (cluster, "pods Ready a second", Some("Kubernetes")),
         (cluster, "update: CPU a pod, ms", Some("Kubernetes")),
         (cluster, "deletion: pods a second", Some("Kubernetes")),
+        (lists, "custom, two pages: CPU a list, ms", Some("Kubernetes")),
         ("ingress", "requests a second", Some("nginx")),
         ("DNS", "queries a second", Some("coredns")),
     ] {

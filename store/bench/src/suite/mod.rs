@@ -67,7 +67,7 @@ pub struct Options {
         long,
         value_enum,
         value_delimiter = ',',
-        default_value = "store,loads,disk,cluster,ingress,dns",
+        default_value = "store,loads,disk,cluster,lists,ingress,dns",
         default_value_if("loads", clap::builder::ArgPredicate::IsPresent, "loads")
     )]
     sections: Vec<Section>,
@@ -84,9 +84,9 @@ pub struct Options {
     /// given more than once.
     #[arg(long, value_name = "TEXT", value_parser = loads::filter)]
     loads: Vec<String>,
-    /// Shrink the sections `loads` and `disk` to this share of their keys, leases and watches.
+    /// Shrink the sections `loads`, `disk` and `lists` to this share of their sizes.
     #[arg(long, value_name = "PERCENT", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100))]
-    load_size: u32,
+    pub load_size: u32,
     /// How long each load of store, ingress and DNS is measured; half of it in the section `loads`.
     #[arg(long, default_value = "2s", value_parser = length)]
     pub each: Duration,
@@ -125,6 +125,8 @@ pub enum Section {
     Disk,
     /// Applications on hollow nodes, beside Kubernetes.
     Cluster,
+    /// Large lists in each form, beside Kubernetes.
+    Lists,
     /// The installation of ten times the applications, without a peer.
     Growth,
     /// The ingress beside nginx.
@@ -146,7 +148,7 @@ pub trait Kubernetes {
     /// The programs that `measure` looks for.
     fn peers(&self, options: &Options, section: Section) -> &'static [&'static str];
 
-    /// Runs the section `cluster`, `growth`, `ingress` or `dns`.
+    /// Runs the section `cluster`, `lists`, `growth`, `ingress` or `dns`.
     fn measure<'a>(&self, run: &'a mut Run<'_>, section: Section) -> LocalBoxFuture<'a, ()>;
 
     /// Starts a kube-apiserver on a store. It runs until the second value is dropped.
@@ -231,6 +233,7 @@ fn warn_of_unused_flags(options: &Options, is_remote: bool) {
     let has_store = is_remote || has(Section::Store);
     let has_loads = has(Section::Loads) || has(Section::Disk) || has(Section::Sweeps);
     let has_cluster = has(Section::Cluster) || has(Section::Growth);
+    let has_kubernetes = has(Section::Cluster) || has(Section::Lists);
     unused_flags::warn("suite", |flag| match flag {
         "json" | "quiet" => true,
         "seed" => has_store || has(Section::Loads) || has(Section::Disk),
@@ -245,10 +248,10 @@ fn warn_of_unused_flags(options: &Options, is_remote: bool) {
         ("rounds", is_remote || options.sections != [Section::Loads]),
         ("loads", has(Section::Loads)),
         ("load-rounds", has(Section::Loads)),
-        ("load-size", has_loads),
+        ("load-size", has_loads || has(Section::Lists)),
         ("nodes", has_cluster),
         ("applications", has_cluster),
-        ("kubernetes-rounds", has(Section::Cluster) && options.previous.is_none()),
+        ("kubernetes-rounds", has_kubernetes && options.previous.is_none()),
         ("each", has_store || has_loads || has(Section::Ingress) || has(Section::Dns)),
     ] {
         if !applies && unused_flags::is_given(flag) {
@@ -311,7 +314,11 @@ impl<'a> Run<'a> {
                 Section::Loads => self.loads().await,
                 Section::Disk => self.disk().await,
                 Section::Sweeps => self.sweeps().await?,
-                Section::Cluster | Section::Growth | Section::Ingress | Section::Dns => {
+                Section::Cluster
+                | Section::Lists
+                | Section::Growth
+                | Section::Ingress
+                | Section::Dns => {
                     let kubernetes = self.kubernetes.context("this section needs `kijabi`")?;
                     kubernetes.measure(self, *section).await;
                 }
