@@ -12,6 +12,10 @@ use tracing::callsite::Identifier;
 use tracing::level_filters::LevelFilter;
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+
+use super::long_polls::LongPolls;
 
 /// The components that are shown as pods, with the prefixes of their log targets.
 const COMPONENTS: [(&str, &[&str]); 6] = [
@@ -33,6 +37,8 @@ pub(crate) fn start(filter: &str) -> anyhow::Result<()> {
         .with_env_filter(kijabi_store::log_filter::parse(filter)?)
         .with_writer(Output { component: None, omitted: Some(0) })
         .with_ansi(false)
+        .finish()
+        .with(LongPolls)
         .init();
     Ok(())
 }

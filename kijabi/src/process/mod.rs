@@ -2,6 +2,7 @@
 
 pub(crate) mod component;
 pub(crate) mod logging;
+mod long_polls;
 
 use std::sync::OnceLock;
 
