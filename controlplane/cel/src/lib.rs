@@ -32,7 +32,7 @@ pub use device::{DeviceInput, DeviceSelector};
 pub use escape::escape;
 pub use escape::is_identifier;
 pub use eval::Scope;
-pub use meter::{CALL_MAX, Fault, Meter};
+pub use meter::{CALL_MAX, Fault, Meter, within};
 pub use shape::{Object, Shape};
 pub use time::Moment;
 pub use types::Type;
@@ -118,7 +118,7 @@ impl Program {
 
     /// Evaluates the expression.
     pub fn run<'a>(&self, scope: &dyn Scope<'a>, meter: &mut Meter) -> Outcome<'a> {
-        eval::Evaluator { scope, locals: Vec::new(), meter }.eval(&self.expr)
+        meter.allowed(|meter| eval::Evaluator { scope, locals: Vec::new(), meter }.eval(&self.expr))
     }
 }
 

@@ -3,6 +3,7 @@
 //! Cost is Kubernetes' measure, which users see in errors. It understates some operations, so
 //! actual work is counted and limited separately.
 
+use std::cell::Cell;
 use std::fmt;
 use std::sync::Arc;
 
@@ -18,6 +19,31 @@ const WORK_MAX: usize = 64 << 20;
 
 /// The compiled size that most patterns fit in. Each compilation counts as this much work.
 const PATTERN_BYTES: usize = 64 << 10;
+
+/// The work that counts as one unit of cost.
+const WORK_PER_COST: u64 = WORK_MAX as u64 / CALL_MAX;
+
+thread_local! {
+    /// What is left for the evaluations of the current [`within`].
+    static ALLOWANCE: Cell<Option<u64>> = const { Cell::new(None) };
+}
+
+/// Calls `attempt`, whose evaluations together may cost less than `allowance`. Returns its result and
+/// what is left, or `None` if they were cut short. Compilation is not limited.
+pub fn within<T>(allowance: u64, attempt: impl FnOnce() -> T) -> Option<(T, u64)> {
+    /// Also ends the allowance after a panic.
+    struct Restore(Option<u64>);
+
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            ALLOWANCE.set(self.0);
+        }
+    }
+
+    let _restore = Restore(ALLOWANCE.replace(Some(allowance)));
+    let result = attempt();
+    ALLOWANCE.get().filter(|left| *left > 0).map(|left| (result, left))
+}
 
 /// An evaluation error.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +84,7 @@ pub struct Meter {
     cost: u64,
     cost_max: u64,
     work: usize,
+    work_max: usize,
     /// The most recently compiled pattern; a loop usually repeats the same one.
     pattern: Option<(Box<str>, Regex)>,
 }
@@ -65,12 +92,24 @@ pub struct Meter {
 impl Meter {
     /// The larger of the cost and the work so far, in units of cost.
     pub(super) fn effort(&self) -> u64 {
-        self.cost.max(self.work as u64 / (WORK_MAX as u64 / CALL_MAX))
+        self.cost.max(self.work as u64 / WORK_PER_COST)
+    }
+
+    /// Runs one evaluation, and charges it to the allowance if there is one.
+    pub(super) fn allowed<T>(&mut self, evaluate: impl FnOnce(&mut Self) -> T) -> T {
+        let Some(left) = ALLOWANCE.get() else { return evaluate(self) };
+        let limits = (self.cost_max, self.work_max);
+        self.cost_max = self.cost_max.min(left);
+        self.work_max = (self.work_max as u64).min(left.saturating_mul(WORK_PER_COST)) as usize;
+        let result = evaluate(self);
+        (self.cost_max, self.work_max) = limits;
+        ALLOWANCE.set(ALLOWANCE.get().map(|left| left.saturating_sub(self.effort())));
+        result
     }
 
     /// A meter with the cost limit `cost_max`.
     pub fn new(cost_max: u64) -> Self {
-        Self { cost: 0, cost_max, work: 0, pattern: None }
+        Self { cost: 0, cost_max, work: 0, work_max: WORK_MAX, pattern: None }
     }
 
     /// What it has cost so far.
@@ -87,7 +126,7 @@ impl Meter {
     /// Counts steps or allocated bytes against the work limit.
     pub(super) fn work(&mut self, steps: usize) -> Result<(), Fault> {
         self.work = self.work.saturating_add(steps);
-        if self.work > WORK_MAX { Err(Fault::TooCostly) } else { Ok(()) }
+        if self.work > self.work_max { Err(Fault::TooCostly) } else { Ok(()) }
     }
 
     /// Compiles a non-constant regular expression.

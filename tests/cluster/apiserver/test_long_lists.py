@@ -5,6 +5,7 @@ import json
 import re
 import subprocess
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -56,6 +57,49 @@ def test_no_form_of_a_collection_is_built_whole(bare):
 
         assert peak_growth_mib(bare, ask) < 50, (method, accept, params)
     assert boats.list() == []
+
+
+def test_lists_from_the_store_and_the_history_and_audited_ones_are_not_held_whole():
+    with Servers() as servers:
+        rule = {"level": "RequestResponse", "verbs": ["list"], "resources": [{"resources": ["secrets"]}]}
+        policy = servers.file("policy", {"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [rule]})
+        audit = [f"--audit-policy-file={policy}", f"--audit-log-path={servers.directory}/audit.log"]
+        api = servers.apiserver(*audit, f"--history-dir={servers.directory}/history")
+        names, pad = [f"m{number:03}" for number in range(200)], "x" * 100_000
+        for name in names:
+            api.configmaps.create(named(name, data={"a": pad}))
+            api.secrets.create(named(name, data={"a": pad}))
+            api.events.create(named(name, message=pad, involvedObject={"namespace": api.namespace}))
+        first, path = api.configmaps.get("", limit=1), api.configmaps.path()
+        old = {"resourceVersion": first["metadata"]["resourceVersion"], "resourceVersionMatch": "Exact"}
+        past = f"/history/at/{api.get('/history')['now']}"
+        for name in names:
+            api.configmaps.patch(name, {"data": {"a": "changed"}})
+        for method, at, params, wanted in [
+            ("GET", path, old, names),
+            ("GET", path, old | {"limit": 190}, names[:190]),
+            ("GET", path, {"continue": first["metadata"]["continue"]}, names[1:]),
+            ("GET", path, old | {"fieldSelector": "metadata.name!=m150"}, names[:150] + names[151:]),
+            ("GET", past + path, {}, names),
+            ("GET", past + path, {"limit": 190}, names[:190]),
+            ("GET", api.secrets.path(), {}, names),
+            ("GET", api.events.path(), {}, names),
+            ("DELETE", api.events.path(), {}, names),
+        ]:
+
+            def ask(_, method=method, at=at, params=params, wanted=wanted):
+                response = api.request(method, at, params=params, headers={"Accept-Encoding": None})
+                listed = response.json()
+                assert [it["metadata"]["name"] for it in listed["items"]] == wanted
+                assert len(response.content) > len(wanted) * len(pad)
+                assert ("continue" in listed["metadata"]) == ("limit" in params)
+
+            def ask_at_once(count=8 if method == "GET" else 1, ask=ask):
+                with ThreadPoolExecutor(count) as pool:
+                    list(pool.map(ask, range(count)))
+
+            assert peak_growth_mib(api, ask_at_once) < 64, (method, at, params)
+        assert api.events.list() == []
 
 
 @pytest.mark.parametrize("protocol", ["--http1.1", "--http2"])
@@ -122,6 +166,8 @@ def test_the_audit_log_has_a_long_list():
         fill(api, 4, 100_000)
         listed = api.get(api.configmaps.path())
         eventually(lambda: json.loads(log.read_text().splitlines()[-1]).get("responseObject") == listed)
+        api.request("GET", api.configmaps.path(), headers={"Accept": PROTOBUF})
+        assert [json.loads(it).get("responseObject") for it in log.read_text().splitlines()[-3::2]] == [listed] * 2
 
 
 def test_the_store_of_a_master_has_threads_of_its_own():

@@ -73,13 +73,13 @@ class Servers(contextlib.ExitStack):
             processes[url] = self.spawn(*program, *shared, *flags)
         return processes
 
-    def apiserver(self, *flags, store=None, program="kijabi"):
+    def apiserver(self, *flags, store=None, program="kijabi", log="kijabi_apiserver::endpoints::health=error"):
         """Starts an API server without controllers. Its administrator's client has a `process`."""
         port = free_port()
         kubeconfig = self.directory / f"admin-{port}.conf"
         own = [f"--cert-dir={self.directory}/pki", f"--admin-kubeconfig={kubeconfig}"]
         return self._ready(
-            [program, "--log=warn,kijabi_apiserver::endpoints::health=error", "apiserver", *own, *flags],
+            [program, f"--log=warn,{log}", "apiserver", *own, *flags],
             port,
             store,
             kubeconfig,

@@ -22,12 +22,12 @@ const API_SERVER_LAYERS: [&str; 9] = [
 
 /// The order within a layer. Each group uses only itself and those after it.
 const API_SERVER_GROUPS: [(&str, &[&str]); 3] = [
-    ("serve", &["mod apiserver server tls certificates start_error", "filters flowcontrol"]),
+    ("serve", &["mod apiserver server spans tls certificates start_error", "filters flowcontrol"]),
     ("backend", &["mod registry metrics", "outbound objects", "cache", "storage"]),
     (
         "base",
         &[
-            "mod loopback exchange request retry failures streamed body turn user",
+            "mod loopback exchange request retry failures streamed body offload turn user",
             "status configuration limits system_fields version",
         ],
     ),

@@ -14,6 +14,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use kijabi_common::tasks;
 
+use crate::base::offload;
 use crate::base::status::ApiError;
 
 /// Largest request body in bytes, Kubernetes' limit.
@@ -58,6 +59,7 @@ pub async fn read(mut body: RequestBody) -> Result<Bytes, ApiError> {
         }
         collected.extend_from_slice(&piece);
     }
+    offload::before_write(collected.len()).await;
     Ok(collected.freeze())
 }
 

@@ -137,6 +137,10 @@ pub const PENDING_WRITES_MAX: usize = 256;
 pub const PENDING_WRITE_BYTES_MAX: usize = 64 * 1024;
 /// A list, and a watch's initial events, are sent in pieces of about this size.
 pub const LIST_PIECE_BYTES: usize = 56 * 1024;
+/// Bytes of objects that a list keeps which the cache does not hold anyway.
+pub(crate) const LIST_OWN_BYTES_MAX: usize = 1 << 20;
+/// Bytes that a list reads at a time from the store or the history.
+pub(crate) const LIST_READ_BYTES: usize = 512 << 10;
 /// A response up to this size is neither streamed nor compressed.
 pub(crate) const RESPONSE_SMALL_BYTES_MAX: usize = 128 * 1024;
 /// How long work on a collection runs before it yields, apart from the object that it has begun.

@@ -6,6 +6,7 @@ pub mod exchange;
 pub(crate) mod failures;
 pub mod limits;
 pub mod loopback;
+pub(crate) mod offload;
 pub mod request;
 pub(crate) mod retry;
 pub mod status;

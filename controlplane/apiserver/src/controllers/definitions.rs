@@ -5,6 +5,7 @@
 //! Established, so a client that waits for that can use it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -22,6 +23,7 @@ use crate::backend::cache::{Selection, Start, WatchCache, WatchItem};
 use crate::backend::registry::Registry;
 use crate::backend::storage::Revision;
 use crate::base::loopback::Loopback;
+use crate::base::offload;
 use crate::base::status::ApiError;
 use crate::base::system_fields::now;
 
@@ -103,7 +105,7 @@ impl Definitions {
         loop {
             // Each pass reads all definitions, so it only has to be repeated for later changes.
             let mut watcher = cache.watch(Start::Now, Selection::default())?;
-            let is_settled = self.settle(&cache, shutdown).await?;
+            let is_settled = offload::scope(Box::pin(self.settle(&cache, shutdown))).await?;
             tokio::select! {
                 step = watcher.next() => match step {
                     WatchItem::Events(_) | WatchItem::InitialEnd => pause = STATUS_BACKOFF.min,
@@ -128,7 +130,9 @@ impl Definitions {
         let due: BTreeSet<&str> =
             groups.keys().map(String::as_str).filter(|one| is_due(one)).collect();
         let entries = snapshot.entries.iter().filter(|entry| due.contains(group_of(entry.name())));
-        let mut all: Vec<Value> = entries.map(|entry| entry.object()).collect();
+        let entries: Vec<_> = entries.collect();
+        offload::before_write(entries.iter().map(|it| it.encoded.bytes().len()).sum()).await;
+        let mut all: Vec<Value> = entries.iter().map(|entry| entry.object()).collect();
         let changed = status::settle(&mut all, now());
         self.serve(&all, &snapshot.entries.iter().map(|entry| entry.name()).collect())?;
         if !self.served.swap(true, Ordering::Relaxed) && self.compiled.is_empty() {
@@ -289,8 +293,12 @@ impl Finalizer {
         let cache = self.registry.cache(kind)?;
         cache.wait_latest().await?;
         let objects = cache.snapshot(&Selection::default())?.entries;
-        let due = objects.iter().filter(|entry| !waits_for_finalizers(&entry.object()));
-        let namespaces: BTreeSet<&str> = due.map(|entry| entry.namespace()).collect();
+        let bytes = objects.iter().map(|entry| entry.encoded.bytes().len()).sum();
+        let namespaces = pin!(async {
+            let due = objects.iter().filter(|entry| !waits_for_finalizers(&entry.object()));
+            due.map(|entry| entry.namespace()).collect::<BTreeSet<&str>>()
+        });
+        let namespaces = offload::run(bytes, namespaces).await;
         for namespace in &namespaces {
             let base = format!("/apis/{group}/{}", kind.version);
             let path = match *namespace {

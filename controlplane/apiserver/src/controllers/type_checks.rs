@@ -16,6 +16,7 @@ use crate::backend::cache::{Selection, Start, WatchCache, WatchItem};
 use crate::backend::registry::Registry;
 use crate::backend::storage::Revision;
 use crate::base::loopback::Loopback;
+use crate::base::offload;
 use crate::base::retry;
 use crate::base::status::ApiError;
 
@@ -46,7 +47,8 @@ async fn follow(registry: &Registry, client: &Loopback) -> Result<(), ApiError> 
     let mut refused = BTreeMap::new();
     let mut pause = STATUS_BACKOFF.min;
     loop {
-        let is_settled = reconcile(&policies, &definitions, client, &mut refused).await?;
+        let pass = Box::pin(reconcile(&policies, &definitions, client, &mut refused));
+        let is_settled = offload::scope(pass).await?;
         tokio::select! {
             step = watcher.next() => match step {
                 WatchItem::Events(_) | WatchItem::InitialEnd => pause = STATUS_BACKOFF.min,
@@ -66,22 +68,19 @@ async fn reconcile(
     client: &Loopback,
     refused: &mut BTreeMap<String, Value>,
 ) -> Result<bool, ApiError> {
-    let objects = |cache: &WatchCache| -> Result<Vec<Value>, ApiError> {
-        let snapshot = cache.snapshot(&Selection::default())?;
-        Ok(snapshot.entries.iter().map(|entry| entry.object()).collect())
-    };
+    let all = policies.snapshot(&Selection::default())?.objects().await;
     let is_due = |policy: &Value| {
         policy["metadata"]["generation"].as_i64() > policy["status"]["observedGeneration"].as_i64()
     };
     let version = |policy: &Value| policy["metadata"]["resourceVersion"].clone();
     let was_refused = |policy: &Value| refused.get(name(policy)) == Some(&version(policy));
-    let due = objects(policies)?.into_iter().filter(|one| is_due(one) && !was_refused(one));
+    let due = all.into_iter().filter(|one| is_due(one) && !was_refused(one));
     let due: Vec<Value> = due.collect();
     refused.retain(|known, _| policies.get("", known).is_ok_and(|found| found.is_some()));
     if due.is_empty() {
         return Ok(true);
     }
-    let definitions = objects(definitions)?;
+    let definitions = definitions.snapshot(&Selection::default())?.objects().await;
     let mut is_settled = true;
     for mut policy in due {
         let warnings: Vec<Value> = type_warnings(&policy, &definitions)

@@ -4,6 +4,7 @@
 //! to the current one.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use http::header::{
     ACCEPT, CACHE_CONTROL, CONTENT_TYPE, ETAG, EXPIRES, HeaderMap, HeaderValue, IF_NONE_MATCH,
     LOCATION, VARY,
 };
-use kijabi_common::{clock, tasks};
+use kijabi_common::clock;
 use kijabi_meta::kind::KindRef;
 use kijabi_meta::openapi::{
     Served, V2_PROTOBUF_ACCEPT, V2_PROTOBUF_TYPE, hash, v2_document, v2_protobuf, v3_document,
@@ -21,6 +22,7 @@ use kijabi_meta::openapi::{
 
 use crate::base::exchange::{self, Response};
 use crate::base::limits::OPENAPI_CUSTOM_KINDS_MAX;
+use crate::base::offload;
 use crate::base::request::Query;
 use crate::base::status::ApiError;
 use crate::endpoints::discovery::{Apis, Derived, RemoteVersion};
@@ -93,7 +95,7 @@ impl OpenApi {
         };
         let bytes = match bytes {
             Some(bytes) => bytes,
-            None => tasks::blocking(move || v3_bytes(&kinds)).await.map_err(ApiError::internal)?,
+            None => offload::run(usize::MAX, pin!(async { v3_bytes(&kinds) })).await,
         };
         Ok(Some(v3(name, &Document { bytes, hash }, query, headers)))
     }

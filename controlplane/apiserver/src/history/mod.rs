@@ -183,6 +183,11 @@ impl Reading {
         done.map_err(ApiError::internal)?.map_err(ApiError::internal)
     }
 
+    /// The time of this reading, or of the last change if its author's clock is ahead.
+    pub(crate) fn latest(&self) -> u64 {
+        self.now.max(self.summary.time)
+    }
+
     /// When the history of a namespace begins.
     pub(crate) fn begins(&self, namespace: &str) -> u64 {
         self.summary.begins.max(self.history.begins_in(namespace))

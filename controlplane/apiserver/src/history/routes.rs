@@ -5,6 +5,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::Write;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -30,6 +31,7 @@ use crate::base::body;
 use crate::base::exchange::{self, ApiRequest, Response};
 use crate::base::limits::{HISTORY_CHANGES_DEFAULT, HISTORY_CHANGES_MAX};
 use crate::base::loopback::Loopback;
+use crate::base::offload;
 use crate::base::request::RequestInfo;
 use crate::base::status::ApiError;
 use crate::base::streamed::{self, Part};
@@ -99,7 +101,9 @@ impl HistoryRoutes {
             }
             _ => return Err(ApiError::method_not_allowed()),
         };
-        let mut response = exchange::json(StatusCode::OK, &answer);
+        let has_objects = info.query.flag("objects");
+        let encoded = pin!(async move { exchange::json(StatusCode::OK, &{ answer }) });
+        let mut response = offload::run(if has_objects { usize::MAX } else { 0 }, encoded).await;
         // One answer may hold objects for which the audit policy has different levels.
         if info.path == TRASH_PATH || (info.verb, info.path.as_str()) == ("get", CHANGES_PATH) {
             response.extensions_mut().insert(exchange::Confidential);

@@ -5,5 +5,6 @@ pub mod certificates;
 pub mod filters;
 pub mod flowcontrol;
 pub mod server;
+mod spans;
 pub(crate) mod start_error;
 pub mod tls;

@@ -33,6 +33,7 @@ use crate::base::exchange::Response;
 use crate::security::audit::ClientAddress;
 use crate::serve::filters::Filters;
 use crate::serve::filters::delivery::{self, GuardedStreams};
+use crate::serve::spans;
 use crate::serve::tls::{PeerIdentity, ServerTls};
 
 /// Most connections at a time, if as many files may be open. One host gets at most half of them.
@@ -195,9 +196,10 @@ where
     let heard = Heard::new();
     let service = service_fn(|request| {
         heard.mark();
+        let span = spans::of(&request);
         // Boxed, so that its memory is freed while a watch's response continues.
         let answered = Box::pin(answer(request));
-        async move { Ok::<_, Infallible>(answered.await) }
+        async move { Ok::<_, Infallible>(spans::within(span, answered).await) }
     });
     let builder = protocol();
     let mut connection =

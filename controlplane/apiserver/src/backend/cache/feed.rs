@@ -3,6 +3,7 @@
 //! A broken watch resumes from its last revision. The cache relists if that revision is compacted
 //! or a member was corrupt, which terminates its watchers because they may have missed events.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,10 +23,15 @@ use crate::base::limits::{
     CACHE_PAST_REVISIONS_MAX, CACHE_PAST_REVISIONS_OF_NODES_MAX, CACHE_PROGRESS_PERIOD,
     FEED_RETRY_MAX,
 };
+use crate::base::offload;
 
 const RETRY: Backoff = Backoff { min: Duration::from_millis(50), max: FEED_RETRY_MAX };
 const FILL_PROGRESS: Backoff =
     Backoff { min: CACHE_FILL_PROGRESS_PERIOD, max: CACHE_FILL_PROGRESS_PERIOD_MAX };
+
+fn bytes(item: &FeedItem) -> usize {
+    item.changes.iter().filter_map(|it| it.now.as_ref()).map(|it| it.value.len()).sum()
+}
 
 impl WatchCache {
     /// Fills the cache and follows the store until `shutdown`.
@@ -57,7 +63,11 @@ impl WatchCache {
         loop {
             self.wait_for_demand().await;
             let before = self.revision();
-            let outcome = if filled { self.follow().await } else { self.fill().await };
+            let outcome = if filled {
+                self.follow().await
+            } else {
+                offload::scope(Box::pin(self.fill())).await
+            };
             match outcome {
                 Ok(()) => {
                     filled = !filled;
@@ -127,6 +137,7 @@ impl WatchCache {
         let mut pages = Pages::new(&self.client, &self.range).at(at);
         while let Some(page) = pages.next().await? {
             revision = page.revision;
+            offload::before_read(page.records.iter().map(|it| it.value.len()).sum()).await;
             deltas.extend(page.records.iter().filter_map(|record| {
                 let place = self.range.rest_of(&record.key)?.into();
                 Some(Delta { revision: record.revision, place, now: self.read(record).map(Some) })
@@ -142,7 +153,7 @@ impl WatchCache {
         }
         let mut feed = Feed::open(&self.client, &self.range, state.revision()).await?;
         let (mut ask_at, mut pause) = (clock::now(), CACHE_FILL_PROGRESS_PERIOD);
-        let from = state.revision();
+        let (from, mut replayed) = (state.revision(), 0);
         while state.revision() < now {
             // Once the window overflows, replay only as many revisions as fitted into it.
             let fitted = (state.revision().0 - from.0).max(CACHE_PAST_REVISIONS_MAX);
@@ -155,6 +166,8 @@ impl WatchCache {
             tokio::select! {
                 item = feed.next() => {
                     let item = item?;
+                    replayed += bytes(&item);
+                    offload::before_read(replayed).await;
                     state.apply(self.deltas(&item), item.revision);
                 }
                 // Hundreds of caches fill at once. At a fixed rate, their requests would pile up at a
@@ -190,9 +203,20 @@ impl WatchCache {
     async fn follow(&self) -> Result<(), StoreError> {
         let feed = Feed::open(&self.client, &self.range, self.revision()).await?;
         let mut feed = feed.without_copies();
+        let mut unyielded = 0;
         while !self.retire(clock::now()) {
+            // A backlog of small responses is always ready.
+            if unyielded > offload::READ_BYTES_MAX {
+                unyielded = 0;
+                tokio::task::yield_now().await;
+            }
             tokio::select! {
-                item = feed.next() => self.take(item?),
+                item = feed.next() => {
+                    let item = item?;
+                    let bytes = bytes(&item);
+                    unyielded += bytes;
+                    offload::run(bytes, pin!(async { self.take(item) })).await;
+                }
                 // Support for progress requests may be detected during this wait, so a guard on
                 // this branch could leave a quiet cache without progress for ever.
                 () = self.progress_is_due() => {

@@ -9,6 +9,7 @@ use super::packed::Version;
 use super::state::State;
 use super::{Entry, Selection, WatchCache};
 use crate::backend::storage::Revision;
+use crate::base::limits::LIST_OWN_BYTES_MAX;
 
 /// The selected objects of a page.
 #[derive(Debug)]
@@ -20,7 +21,7 @@ pub(crate) struct HistoricalPage {
 
 impl WatchCache {
     /// At most `limit` objects at revision `at`, from `start`, which is relative to the selection's
-    /// namespace. `None` if the window does not cover `at`.
+    /// namespace. `None` if the window does not cover `at`, or too much would have to be unpacked.
     pub(crate) fn page_at(
         &self,
         at: Revision,
@@ -56,8 +57,17 @@ fn page(
     let now = objects.range::<str, _>(places).map(|(_, entry)| entry);
     let unchanged = now.filter(|entry| entry.revision <= at).filter(is_selected).take(limit);
     let changed = previous.values().flatten().filter(|was| selection.matches(was.outline()));
-    let changed = changed.take(limit).map(Version::entry);
-    let mut entries: Vec<Arc<Entry>> = unchanged.cloned().chain(changed).collect();
+    let (mut entries, mut unpacked) = (unchanged.cloned().collect::<Vec<_>>(), 0);
+    for version in changed.take(limit) {
+        let entry = version.entry();
+        if matches!(version, Version::Packed(_)) {
+            unpacked += entry.encoded.bytes().len();
+        }
+        if unpacked > LIST_OWN_BYTES_MAX {
+            return None;
+        }
+        entries.push(entry);
+    }
     entries.sort_unstable_by(|one, other| one.place.cmp(&other.place));
     entries.truncate(limit);
     let behind = entries.last().filter(|_| entries.len() == limit).map_or(0, |last| {

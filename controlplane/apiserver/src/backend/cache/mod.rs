@@ -9,11 +9,13 @@ mod entry;
 mod feed;
 mod frames;
 mod historical;
+mod listing;
 mod node_index;
 mod packed;
 mod pending;
 mod selection;
 mod state;
+mod store_list;
 #[cfg(test)]
 mod tests;
 mod watcher;
@@ -29,17 +31,20 @@ use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
 
-pub(crate) use entry::take_batch;
+use entry::take_batch;
 pub use entry::{Entry, SELECTABLE};
 pub use frames::Form;
 pub(crate) use historical::HistoricalPage;
+pub(crate) use listing::{Collector, Listing, Source};
 pub use pending::PendingWrite;
 pub use selection::Selection;
 pub use state::{Event, EventKind};
+pub(crate) use store_list::StoredPage;
 pub use watcher::{Start, WatchItem, WatchedEvent, Watcher};
 
 use crate::backend::storage::{Client, KeyRange, Revision, StoreError};
 use crate::base::limits::CACHE_FRESH_WAIT;
+use crate::base::offload;
 use crate::base::status::ApiError;
 use demand::Demand;
 use pending::PendingWrites;
@@ -99,6 +104,14 @@ pub struct Snapshot {
     pub entries: Vec<Arc<Entry>>,
     /// The revision of the snapshot.
     pub revision: Revision,
+}
+
+impl Snapshot {
+    /// All objects at once. If they are many, the caller's scope leaves the runtime.
+    pub(crate) async fn objects(&self) -> Vec<Value> {
+        offload::before_read(self.entries.iter().map(|it| it.encoded.bytes().len()).sum()).await;
+        self.entries.iter().map(|entry| entry.object()).collect()
+    }
 }
 
 impl WatchCache {

@@ -61,7 +61,7 @@ impl Objects for Registry {
     ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
         Box::pin(async move {
             let snapshot = self.cache_named(group, plural).await?.snapshot(&Selection::default())?;
-            Ok(snapshot.entries.iter().map(|entry| Arc::new(entry.object())).collect())
+            Ok(snapshot.objects().await.into_iter().map(Arc::new).collect())
         })
     }
 
@@ -93,7 +93,7 @@ impl Objects for Registry {
         Box::pin(async move {
             let kind = Self::kind_named(group, plural)?;
             let snapshot = self.cache(kind)?.snapshot(&Selection::all_in(namespace))?;
-            Ok(snapshot.entries.iter().map(|entry| Arc::new(entry.object())).collect())
+            Ok(snapshot.objects().await.into_iter().map(Arc::new).collect())
         })
     }
 

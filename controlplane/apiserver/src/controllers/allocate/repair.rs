@@ -13,6 +13,7 @@ use super::pool::{Claim, Owner, Pool};
 use super::{Services, addresses_of, ports_of};
 use crate::backend::objects::Objects;
 use crate::backend::storage::Revision;
+use crate::base::offload;
 use crate::base::status::ApiError;
 
 /// Longer than any request may take.
@@ -40,7 +41,7 @@ impl Repair {
     /// Repairs periodically until `shutdown`.
     pub async fn run(mut self, shutdown: Shutdown) {
         loop {
-            if let Err(error) = self.once().await {
+            if let Err(error) = offload::scope(Box::pin(self.once())).await {
                 tracing::warn!(%error, "cannot repair Service address and port allocations");
             }
             tokio::select! {

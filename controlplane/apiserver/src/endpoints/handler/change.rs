@@ -17,6 +17,7 @@ use super::write::{PreparedWrite, Written};
 use super::{Call, Handlers, create, finalizers, is_terminating, managed, meta, scale};
 use crate::backend::registry::Registry;
 use crate::backend::storage::{Cas, Record, Revision};
+use crate::base::offload;
 use crate::base::status::ApiError;
 use crate::security::admission::{Operation, Reservation};
 
@@ -37,6 +38,7 @@ impl Stored {
         record: Option<Record>,
     ) -> Result<Option<Self>, ApiError> {
         let Some(record) = record else { return Ok(None) };
+        offload::before_write(record.value.len()).await;
         let object = record.object()?;
         // So that any update moves a custom object to the present storage version.
         let is_stale = record.is_stale
@@ -98,6 +100,7 @@ impl Handlers {
         let cached = registry.cache(&call.kind)?.latest(&call.namespace, &call.name);
         let mut present = None;
         if let Some(entry) = cached {
+            offload::before_write(entry.encoded.bytes().len()).await;
             let object = registry.shown(&call.kind, entry.object()).await?;
             present = Some(Stored { object, revision: entry.revision, is_stale: false });
         }
@@ -272,7 +275,7 @@ impl Handlers {
         old: &Value,
     ) -> Result<(), ApiError> {
         let mut errors = call.kind.metadata_update_errors(new, old, rules == Rules::Object);
-        errors.extend(match rules {
+        let validate = || match rules {
             Rules::Status => call.kind.status_update_errors(new, old),
             Rules::Object => {
                 call.kind.update_errors_by(self.admission().rules(&call.kind), new, old)
@@ -282,7 +285,8 @@ impl Handlers {
             Rules::Resize => pod::validate_resize(new, old),
             Rules::Finalize => namespace::validate_finalize(new),
             Rules::Own => Vec::new(),
-        });
+        };
+        errors.extend(offload::evaluate(validate).await);
         call.kind.validate_at(new, old, call.level, &mut errors);
         if errors.is_empty() && rules == Rules::Status {
             errors = self.status_authorization(call, new, old).await?;

@@ -30,7 +30,7 @@ impl Handlers {
         }
         let Page { entries, meta } = self.page(&call.kind, &list).await?;
         let entries = self.convertible(&call.kind, &list, entries).await?;
-        let names: Vec<String> = entries.iter().map(|entry| entry.name().to_owned()).collect();
+        let names: Vec<String> = entries.map(|entry| entry.name().to_owned()).await?;
         let options = &options;
         futures::stream::iter(names)
             .map(|name| async move {

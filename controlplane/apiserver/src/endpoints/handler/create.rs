@@ -16,6 +16,7 @@ use crate::backend::registry::Registry;
 use crate::base::body::RequestBody;
 use crate::base::exchange::Response;
 use crate::base::limits::{GENERATE_NAME_TRIES, TYPICAL_OBJECT_BYTES};
+use crate::base::offload;
 use crate::base::request::RequestInfo;
 use crate::base::status::ApiError;
 use crate::base::system_fields::fill_metadata;
@@ -140,7 +141,8 @@ impl Handlers {
         } else {
             objectmeta::validate_create(&object, namespaced, name_rule)
         };
-        errors.extend(self.admission().rules(&call.kind).validate_create(&object));
+        let rules = self.admission().rules(&call.kind);
+        errors.extend(offload::evaluate(|| rules.validate_create(&object)).await);
         call.kind.validate_at(&object, &Value::Null, call.level, &mut errors);
         if !errors.is_empty() {
             return Err(call.invalid(&name, &errors));

@@ -8,12 +8,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kijabi_meta::kind::Kind;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::options::{ListOptions, Match, resource_version};
 use super::{Call, Handlers, converted_fields, network_view};
-use crate::backend::cache::{Entry, HistoricalPage, Selection, WatchCache, take_batch};
+use crate::backend::cache::{Entry, HistoricalPage, Listing, StoredPage, WatchCache};
 use crate::backend::registry::Registry;
-use crate::backend::storage::{Client, Pages, Revision, StoreError};
+use crate::backend::storage::{Client, KeyRange, Revision, StoreError};
 use crate::base::exchange::Response;
 use crate::base::limits::CONVERSION_BATCH_BYTES;
 use crate::base::status::ApiError;
@@ -24,9 +25,8 @@ const TOKEN_VERSION: &str = "meta.k8s.io/v1";
 const INVALID_TOKEN: &str = "invalid continue token";
 
 /// One page of a list.
-#[derive(Debug)]
 pub(super) struct Page {
-    pub(super) entries: Vec<Arc<Entry>>,
+    pub(super) entries: Listing,
     pub(super) meta: ListMeta,
 }
 
@@ -49,7 +49,7 @@ impl Handlers {
         }
         let Page { entries, meta } = self.page(&call.kind, &options).await?;
         let items = if let Some(reduce) = network_view::requested(call) {
-            Items::Cached(entries.into_iter(), reduce)
+            Items::Cached(entries, reduce)
         } else if call.kind.is_storage_form() {
             Items::cached(entries)
         } else {
@@ -76,7 +76,9 @@ impl Handlers {
         options.limit = 0;
         let Page { mut entries, meta } = self.page(&call.kind, &options).await?;
         // A version from the future is from before a restore, and says nothing.
-        entries.retain(|entry| entry.revision > version || version > meta.revision);
+        let is_changed = |entry: &Entry| entry.revision > version || version > meta.revision;
+        let verdicts = entries.map(is_changed).await?;
+        entries.retain(verdicts);
         call.output.send_list(&call.kind, &meta, Items::cached(entries)).await
     }
 
@@ -87,34 +89,32 @@ impl Handlers {
         &self,
         kind: &Kind,
         options: &ListOptions,
-        entries: Vec<Arc<Entry>>,
-    ) -> Result<Vec<Arc<Entry>>, ApiError> {
+        mut entries: Listing,
+    ) -> Result<Listing, ApiError> {
         if !Registry::needs_webhook(kind) {
             return Ok(entries);
         }
-        let (mut rest, mut selected, mut turn) = (entries.into_iter(), Vec::new(), Turn::begin());
-        while rest.len() > 0 {
+        let (mut rest, mut verdicts, mut turn) = (entries.clone(), Vec::new(), Turn::begin());
+        let select = |it: &Value| converted_fields::select(kind, &options.converted_fields, it);
+        while !rest.is_empty() {
             turn.yield_if_over().await;
-            let batch = take_batch(&mut rest, CONVERSION_BATCH_BYTES);
+            let batch = rest.next_batch(CONVERSION_BATCH_BYTES).await?;
             let objects = self.registry().all_to_served(kind, &batch).await?;
-            for (entry, object) in batch.into_iter().zip(objects) {
-                if converted_fields::select(kind, &options.converted_fields, &object) {
-                    selected.push(entry);
-                }
-            }
+            verdicts.extend(objects.iter().map(select));
         }
-        Ok(selected)
+        entries.retain(verdicts);
+        Ok(entries)
     }
 
     /// Items that are converted as they are sent.
-    pub(super) fn stored_items(&self, entries: Vec<Arc<Entry>>) -> Items {
-        Items::Stored(entries.into_iter(), self.0.registry.clone())
+    pub(super) fn stored_items(&self, entries: Listing) -> Items {
+        Items::Stored(entries, self.0.registry.clone())
     }
 
     /// The requested page, in the storage version.
     pub(super) async fn page(&self, kind: &Kind, options: &ListOptions) -> Result<Page, ApiError> {
         let cache = self.registry().cache(kind)?;
-        let cache = &*cache;
+        let cache = &cache;
         let store = StoreList { client: self.registry().client(), cache, options };
         if !options.continue_token.is_empty() {
             return store.continued().await;
@@ -156,7 +156,7 @@ fn first_page(cache: &WatchCache, options: &ListOptions) -> Result<Page, ApiErro
             .last()
             .map_or_else(String::new, |last| token_after(options, last, meta.revision));
     }
-    Ok(Page { entries, meta })
+    Ok(Page { entries: entries.into(), meta })
 }
 
 /// The token for the page after `last`; its start is relative to what is listed.
@@ -197,7 +197,7 @@ fn read_token(text: &str) -> Result<Token, ApiError> {
 /// A list that the store may have to answer.
 struct StoreList<'a> {
     client: &'a Client,
-    cache: &'a WatchCache,
+    cache: &'a Arc<WatchCache>,
     options: &'a ListOptions,
 }
 
@@ -243,51 +243,30 @@ impl StoreList<'_> {
 
     /// Reads until the limit is full or the range ends.
     async fn read(&self, start: &str, at: Option<Revision>) -> Result<Page, StoreError> {
-        let Selection { namespace, .. } = &self.options.selection;
-        let range = crate::backend::storage::KeyRange::resource(
-            self.cache.kind().storage_prefix,
-            namespace,
-        )?;
+        let selection = &self.options.selection;
+        let range = KeyRange::resource(self.cache.kind().storage_prefix, &selection.namespace)?;
         let limit = if self.options.limit == 0 { usize::MAX } else { self.options.limit };
-        if let Some(at) = at.filter(|at| *at > Revision(0))
+        let at = at.filter(|at| *at > Revision(0));
+        if let Some(at) = at
             && let Some(HistoricalPage { entries, behind }) =
-                self.cache.page_at(at, &self.options.selection, start, limit)
+                self.cache.page_at(at, selection, start, limit)
         {
             self.client.check_not_compacted(&range, at).await?;
-            return Ok(self.cut(entries, at, behind as i64));
+            let meta = self.meta(entries.last(), at, behind as i64);
+            return Ok(Page { entries: entries.into(), meta });
         }
-        let mut pages =
-            Pages::new(self.client, &range).starting_at(range.key_at(start)).at(at).wanting(limit);
-        let (mut revision, mut entries) = (at.unwrap_or_default(), Vec::new());
-        let mut turn = Turn::begin();
-        while let Some(page) = pages.next().await? {
-            revision = page.revision;
-            for (seen, record) in (1..).zip(&page.records) {
-                turn.yield_if_over().await;
-                let Some(place) = self.cache.range().rest_of(&record.key) else { continue };
-                let entry = Entry::read(self.cache.kind(), place, record)?;
-                if self.options.selection.matches(&entry) {
-                    entries.push(Arc::new(entry));
-                }
-                if entries.len() == limit && seen < page.count {
-                    return Ok(self.cut(entries, revision, page.count - seen));
-                }
-            }
-        }
-        Ok(self.cut(entries, revision, 0))
+        let StoredPage { entries, last, revision, behind } =
+            self.cache.page_from_store((range, selection), start, at, limit).await?;
+        Ok(Page { entries, meta: self.meta(last.as_ref(), revision, behind) })
     }
 
-    /// Builds a page that is followed by `behind` more objects.
-    fn cut(&self, entries: Vec<Arc<Entry>>, revision: Revision, behind: i64) -> Page {
-        if behind == 0 {
-            return Page { entries, meta: ListMeta { revision, ..ListMeta::default() } };
-        }
-        let unfiltered = self.options.is_unfiltered();
-        let next = entries
-            .last()
-            .map_or_else(String::new, |last| token_after(self.options, last, revision));
-        let meta = ListMeta { revision, next, remaining: unfiltered.then_some(behind) };
-        Page { entries, meta }
+    /// The metadata of a page that is followed by `behind` more objects.
+    fn meta(&self, last: Option<&Arc<Entry>>, revision: Revision, behind: i64) -> ListMeta {
+        let Some(last) = last.filter(|_| behind > 0) else {
+            return ListMeta { revision, ..ListMeta::default() };
+        };
+        let next = token_after(self.options, last, revision);
+        ListMeta { revision, next, remaining: self.options.is_unfiltered().then_some(behind) }
     }
 }
 

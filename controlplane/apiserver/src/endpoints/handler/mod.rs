@@ -26,6 +26,7 @@ mod network_view;
 mod options;
 mod parent_guard;
 mod past;
+mod past_objects;
 mod patch;
 mod review;
 mod scale;
@@ -42,6 +43,7 @@ mod write;
 #[cfg(test)]
 mod tests;
 
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
@@ -55,6 +57,7 @@ use crate::backend::registry::Registry;
 use crate::backend::storage::{on_behalf, parse};
 use crate::base::body::RequestBody;
 use crate::base::exchange::{self, ApiRequest, ResourceHandler, Response, Warnings};
+use crate::base::offload;
 use crate::base::request::RequestInfo;
 use crate::base::status::{ApiError, GroupResource};
 use crate::base::system_fields::{meta, new_uid, timestamp, timestamp_after};
@@ -246,6 +249,7 @@ impl Handlers {
             if let Some(response) = verbatim(&entry) {
                 return Ok(response);
             }
+            offload::before_read(entry.encoded.bytes().len()).await;
             entry.object()
         } else {
             let key = Registry::key(&call.kind, &call.namespace, &call.name)?;
@@ -259,6 +263,7 @@ impl Handlers {
             if let Some(response) = current.as_deref().and_then(verbatim) {
                 return Ok(response);
             }
+            offload::before_read(record.value.len()).await;
             record.object()?
         };
         let object = self.registry().shown(&call.kind, stored).await?;
@@ -288,7 +293,8 @@ impl ResourceHandler for Handlers {
         let author = self.history().and_then(|kept| kept.authors.of(&request));
         let must_complete = completion::is_needed(&request.info);
         let work: BoxFuture<'static, Response> = Box::pin(on_behalf(author, async move {
-            handlers.serve(request).await.unwrap_or_else(|error| exchange::error(&error))
+            let served = pin!(handlers.serve(request));
+            offload::scope(served).await.unwrap_or_else(|error| exchange::error(&error))
         }));
         if must_complete { Box::pin(completion::run(work)) } else { work }
     }

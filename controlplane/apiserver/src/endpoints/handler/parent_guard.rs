@@ -14,6 +14,7 @@ use super::{Call, Handlers, is_terminating, meta};
 use crate::backend::cache::Entry;
 use crate::backend::registry::Registry;
 use crate::backend::storage::{Cas, Key, Revision, StoreError};
+use crate::base::offload;
 use crate::base::status::{ApiError, GroupResource};
 use crate::security::admission::namespace_terminating;
 
@@ -122,6 +123,7 @@ impl<'a> ParentGuard<'a> {
     ) -> Result<Revision, ApiError> {
         let record =
             self.registry.client().get(key).await?.0.ok_or_else(ApiError::unknown_resource)?;
+        offload::before_read(record.value.len()).await;
         let definition = record.object()?;
         if meta(&definition, "uid") != uid {
             return Err(ApiError::unknown_resource());

@@ -1,28 +1,26 @@
 //! Get, list and watch below `/history/at/<time>`: the API as it was, in all of its output forms.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures::{Stream, StreamExt as _, stream};
 use http::StatusCode;
-use kijabi_history::{ObjectId, Past};
 
 use super::list::Page;
 use super::options::ListOptions;
+use super::past_objects::PastObjects;
 use super::watch_frame::EventWriter;
 use super::{Call, Handlers, watch};
-use crate::backend::cache::{Entry, Selection};
-use crate::backend::storage::{Record, Revision};
+use crate::backend::cache::{Listing, Selection};
+use crate::backend::storage::Revision;
 use crate::base::exchange::{self, Response};
 use crate::base::limits::{WATCH_SECONDS_MAX, WATCH_SECONDS_MIN};
+use crate::base::offload;
 use crate::base::status::{ApiError, GroupResource};
 use crate::base::streamed::{self, Collection, Part, Unsent};
 use crate::base::turn::Turn;
-use crate::endpoints::negotiate::{Items, ListMeta};
-use crate::history::{self, Reading, Visibility, key_of};
+use crate::endpoints::negotiate::Items;
+use crate::history::{self, Reading, Visibility};
 
 /// All that a watch of the past has to send.
 struct InitialEvents {
@@ -36,7 +34,10 @@ struct InitialEvents {
 
 impl InitialEvents {
     fn into_parts(self) -> impl Stream<Item = io::Result<Part>> + Send {
-        stream::unfold(self, |mut events| async move { Some((events.next().await?, events)) })
+        stream::unfold(self, |mut events| async move {
+            let part = offload::scope(Box::pin(events.next())).await?;
+            Some((part, events))
+        })
     }
 
     async fn next(&mut self) -> Option<io::Result<Part>> {
@@ -76,7 +77,8 @@ impl Handlers {
         match call.info.verb {
             "list" => call.output.send_list(&call.kind, &meta, self.stored_items(entries)).await,
             "get" => {
-                let stored = entries.first().ok_or_else(|| call.not_found())?.object();
+                let found = entries.next_batch(1).await?;
+                let stored = found.first().ok_or_else(|| call.not_found())?.object();
                 let object = self.registry().shown(&call.kind, stored).await?;
                 call.output.object(StatusCode::OK, &call.kind, &object)
             }
@@ -85,7 +87,7 @@ impl Handlers {
                 let slot = self.watch_slot(&call.user)?;
                 let is_new = options.resource_version.is_none_or(|version| version == Revision(0));
                 if !options.send_initial_events.unwrap_or(is_new) {
-                    entries.clear();
+                    entries = Listing::default();
                 }
                 let marks_end = options.send_initial_events == Some(true) && options.bookmarks;
                 let mut response = exchange::with_type(StatusCode::OK, content_type, "");
@@ -136,61 +138,16 @@ impl Handlers {
         if let Some(warning) = reading.check(at, is_one_namespace.then_some(&call.namespace))? {
             call.warnings.add(warning);
         }
-        let (kind, warnings, namespace) =
-            (call.kind.clone(), call.warnings.clone(), call.namespace.clone());
-        // Only the authorized name, from the path or the field selector, may be returned.
-        let (name, selection, limit) =
-            (call.info.name.clone(), options.selection.clone(), options.limit);
-        let after = read_token(kind.storage_prefix, &options.continue_token)?;
-        reading.with(move |history| {
-            let mut parts = vec![kind.storage_prefix];
-            if is_one_namespace {
-                parts.push(&namespace);
-                parts.extend(Some(name.as_str()).filter(|name| !name.is_empty()));
-            }
-            let mut page = Page { entries: Vec::new(), meta: ListMeta { revision: Revision(1), ..ListMeta::default() } };
-            history.visit_at(&parts, after.as_ref(), at, &mut |Past { id, state, is_uncertain }| {
-                if !name.is_empty() && id.name != name {
-                    return true;
-                }
-                if history.begins_in(&id.namespace) > at {
-                    warnings.add(format!("namespace {} is left out: its history begins later", id.namespace));
-                    return true;
-                }
-                let (key, revision) = (key_of(&id), Revision(state.revision));
-                let place = if kind.namespaced { format!("{}/{}", id.namespace, id.name) } else { id.name };
-                let record = Record { key, value: state.object.into(), revision, lease: 0, is_stale: false };
-                let Ok(entry) = Entry::read(&kind, &place, &record) else {
-                    warnings.add(format!("{place} is left out: it cannot be decrypted"));
-                    return true;
-                };
-                if !selection.matches(&entry) {
-                    return true;
-                }
-                if let Some(last) = page.entries.last().filter(|_| page.entries.len() == limit) {
-                    page.meta.next = URL_SAFE_NO_PAD.encode(&*last.place);
-                    return false;
-                }
-                if is_uncertain {
-                    warnings.add(format!("changes of {place} are missing around that time: this is an earlier state"));
-                }
-                page.meta.revision = page.meta.revision.max(revision);
-                page.entries.push(Arc::new(entry));
-                true
-            })?;
-            Ok(page)
-        }).await
+        let objects = PastObjects {
+            kind: call.kind.clone(),
+            namespace: is_one_namespace.then(|| call.namespace.clone()),
+            // Only the authorized name, from the path or the field selector, may be returned.
+            name: call.info.name.clone(),
+            selection: options.selection.clone(),
+            // A time in the future would admit new objects to the second reading.
+            at: at.min(reading.latest()),
+            reading,
+        };
+        objects.page(&options.continue_token, options.limit, call.warnings.clone()).await
     }
-}
-
-/// The last object of the page before.
-fn read_token(resource: &str, token: &str) -> Result<Option<ObjectId>, ApiError> {
-    if token.is_empty() {
-        return Ok(None);
-    }
-    let place = URL_SAFE_NO_PAD.decode(token).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-    let place = place.filter(|place| !place.contains('\0'));
-    let place = place.ok_or_else(|| ApiError::bad_request("invalid continue token"))?;
-    let (namespace, name) = place.split_once('/').unwrap_or(("", &place));
-    Ok(Some(ObjectId { resource: resource.into(), namespace: namespace.into(), name: name.into() }))
 }

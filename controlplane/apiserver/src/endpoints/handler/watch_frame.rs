@@ -41,6 +41,14 @@ impl EventWriter {
         &self.form.kind
     }
 
+    /// The bytes of `events` that may have to be decoded.
+    pub(super) fn bytes_to_decode(&self, events: &[WatchedEvent]) -> usize {
+        let is_copied = self.output.form.format == Format::Json
+            && matches!(self.output.form.shape, Shape::Object | Shape::Metadata(_))
+            && self.form.kind.is_storage_form();
+        if is_copied { 0 } else { events.iter().map(|it| it.entry.encoded.bytes().len()).sum() }
+    }
+
     /// Events in the order they are given.
     pub(super) fn events(&mut self, events: &[WatchedEvent]) -> Bytes {
         match events {

@@ -23,6 +23,7 @@ use crate::backend::storage::Revision;
 use crate::base::limits::{
     BOOKMARK_BEFORE_END, BOOKMARK_PERIOD, WATCH_WRITE_INTERVAL, WATCH_WRITES_BURST,
 };
+use crate::base::offload;
 use crate::base::streamed::{Part, Unsent};
 use crate::base::turn::Turn;
 
@@ -159,10 +160,12 @@ impl WatchStream {
                         Either::Left(events) => return Some(events),
                         Either::Right(step) => step,
                     };
-                    let fields = &self.converted_fields;
+                    let bytes = match &step {
+                        WatchItem::Events(events) => self.writer.bytes_to_decode(events),
+                        _ => 0,
+                    };
                     // Boxed, because most watches are idle.
-                    let step = Box::pin(converted(&self.registry, &self.writer, fields, step)).await;
-                    self.step(step)
+                    offload::run(bytes, Box::pin(self.encode(step))).await
                 }
                 () = due(&mut self.bookmark) => self.periodic_bookmark(),
                 () = &mut self.end => {
@@ -181,8 +184,8 @@ impl WatchStream {
         None
     }
 
-    fn step(&mut self, step: WatchItem) -> Option<Bytes> {
-        match step {
+    async fn encode(&mut self, step: WatchItem) -> Option<Bytes> {
+        match converted(&self.registry, &self.writer, &self.converted_fields, step).await {
             WatchItem::Events(events) if events.is_empty() => None,
             WatchItem::Events(events) => Some(self.writer.events(&events)),
             WatchItem::InitialEnd => {

@@ -6,7 +6,7 @@ use std::vec::IntoIter;
 use kijabi_meta::kind::Kind;
 use serde_json::Value;
 
-use crate::backend::cache::{Entry, take_batch};
+use crate::backend::cache::{Entry, Listing};
 use crate::backend::objects::served;
 use crate::backend::registry::Registry;
 use crate::backend::storage::EncodedObject;
@@ -20,9 +20,9 @@ type View = fn(&Entry) -> &EncodedObject;
 #[derive(Clone)]
 pub(crate) enum Items {
     /// In the served version, so that their cached encodings can be copied.
-    Cached(IntoIter<Arc<Entry>>, View),
+    Cached(Listing, View),
     /// In any stored version.
-    Stored(IntoIter<Arc<Entry>>, Arc<Registry>),
+    Stored(Listing, Arc<Registry>),
     /// Made for this response.
     Made(IntoIter<Arc<Value>>),
 }
@@ -36,8 +36,8 @@ pub(crate) enum Item {
 }
 
 impl Items {
-    pub(crate) fn cached(entries: Vec<Arc<Entry>>) -> Self {
-        Self::Cached(entries.into_iter(), |entry| &entry.encoded)
+    pub(crate) fn cached(entries: impl Into<Listing>) -> Self {
+        Self::Cached(entries.into(), |entry| &entry.encoded)
     }
 
     pub(crate) fn made(objects: Vec<Value>) -> Self {
@@ -46,7 +46,7 @@ impl Items {
 
     pub(crate) fn is_empty(&self) -> bool {
         match self {
-            Self::Cached(entries, _) | Self::Stored(entries, _) => entries.len() == 0,
+            Self::Cached(entries, _) | Self::Stored(entries, _) => entries.is_empty(),
             Self::Made(objects) => objects.len() == 0,
         }
     }
@@ -55,15 +55,15 @@ impl Items {
     pub(crate) async fn next_batch(&mut self, kind: &Kind) -> Result<Vec<Item>, ApiError> {
         Ok(match self {
             Self::Cached(entries, view) => {
-                let batch = take_batch(entries, LIST_PIECE_BYTES);
+                let batch = entries.next_batch(LIST_PIECE_BYTES).await?;
                 batch.into_iter().map(|entry| Item::Cached(entry, *view)).collect()
             }
             Self::Stored(entries, registry) if Registry::needs_webhook(kind) => {
-                let batch = take_batch(entries, CONVERSION_BATCH_BYTES);
+                let batch = entries.next_batch(CONVERSION_BATCH_BYTES).await?;
                 registry.all_to_served(kind, &batch).await?.into_iter().map(Item::Served).collect()
             }
             Self::Stored(entries, _) => {
-                take_batch(entries, LIST_PIECE_BYTES).into_iter().map(Item::Stored).collect()
+                entries.next_batch(LIST_PIECE_BYTES).await?.into_iter().map(Item::Stored).collect()
             }
             Self::Made(objects) => {
                 objects.take(1).map(Arc::unwrap_or_clone).map(Item::Served).collect()

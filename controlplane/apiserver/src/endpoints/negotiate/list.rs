@@ -4,17 +4,21 @@
 //! sent when an item fails, so it then ends in an error and without its tail.
 
 use std::io;
+use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
 use http::StatusCode;
 use kijabi_meta::kind::KindRef;
 
-use super::{Format, Items, ListEncoder, ListMeta, Output};
+use super::{Format, Items, ListEncoder, ListMeta, Negotiated, Output};
+use crate::backend::storage::ManagedFields;
 use crate::base::exchange::{self, Response};
 use crate::base::limits::{LIST_PIECE_BYTES, RESPONSE_SMALL_BYTES_MAX};
+use crate::base::offload;
 use crate::base::status::ApiError;
 use crate::base::streamed::{self, Collection, Part, Unsent};
 use crate::base::turn::Turn;
+use crate::security::audit::ListAsJson;
 
 /// The items of a list that are not encoded yet.
 struct Pieces {
@@ -41,9 +45,36 @@ impl Output {
         meta: &ListMeta,
         items: Items,
     ) -> Result<Response, ApiError> {
+        let mut response = self.encode_list(kind, meta, items.clone()).await?;
+        if Collection::is_in(&response) {
+            let list = Arc::new((self.clone(), kind.clone(), meta.clone(), items));
+            response.extensions_mut().insert(ListAsJson(Arc::new(move |omits_managed_fields| {
+                let list = list.clone();
+                Box::pin(async move {
+                    let (output, kind, meta, items) = &*list;
+                    let json = output.compact_json(omits_managed_fields);
+                    json.encode_list(kind, meta, items.clone()).await
+                })
+            })));
+        }
+        Ok(response)
+    }
+
+    fn compact_json(&self, omits_managed_fields: bool) -> Self {
+        let managed = if omits_managed_fields { ManagedFields::Drop } else { self.form.managed };
+        let form = Negotiated { format: Format::Json, managed, ..self.form };
+        Self { form, pretty: false, ..self.clone() }
+    }
+
+    async fn encode_list(
+        &self,
+        kind: &KindRef,
+        meta: &ListMeta,
+        items: Items,
+    ) -> Result<Response, ApiError> {
         let encoder = ListEncoder::new(self, meta, matches!(items, Items::Cached(..)))?;
         let mut pieces = Pieces { kind: kind.clone(), items, encoder, turn: Turn::begin() };
-        let mut first = pieces.next(RESPONSE_SMALL_BYTES_MAX).await?;
+        let mut first = offload::scope(Box::pin(pieces.next(RESPONSE_SMALL_BYTES_MAX))).await?;
         let content_type = self.form.format.content_type();
         if pieces.items.is_empty() {
             let whole = pieces.encoder.whole(kind, &first);
@@ -102,7 +133,7 @@ impl Rest {
         if self.pieces.items.is_empty() {
             return Ok(self.tail.take().map_or(Part::Finished, |tail| Part::Data(tail.into())));
         }
-        let piece = self.pieces.next(LIST_PIECE_BYTES).await?;
+        let piece = offload::scope(Box::pin(self.pieces.next(LIST_PIECE_BYTES))).await?;
         if let Some(announced) = self.announced {
             let left = announced.checked_sub(piece.len());
             self.announced = left.filter(|left| (*left == 0) == self.pieces.items.is_empty());
@@ -116,8 +147,6 @@ impl Rest {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use bytes::Bytes;
     use futures::TryStreamExt as _;
     use http_body::Body as _;
@@ -125,7 +154,7 @@ mod tests {
     use kijabi_meta::catalogue;
     use serde_json::{Value, json};
 
-    use super::super::{IncludeObject, ListWriter, Negotiated, Shape, partial_metadata, table};
+    use super::super::{IncludeObject, ListWriter, Shape, partial_metadata, table};
     use super::*;
     use crate::backend::cache::Entry;
     use crate::backend::storage::Revision;

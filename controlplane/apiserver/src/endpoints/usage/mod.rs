@@ -70,7 +70,7 @@ impl Usage {
     pub async fn of_nodes(&self, selection: &Selection) -> Result<Vec<Value>, ApiError> {
         let readings = self.readings().await?;
         let now = timestamp();
-        let items = self.objects("nodes", selection)?;
+        let items = self.objects("nodes", selection).await?;
         let items = items.iter().filter_map(|node| {
             let sample = readings.get(node["metadata"]["name"].as_str()?)?.1.node?;
             let mut item = item("NodeMetrics", node, &sample, now);
@@ -84,7 +84,7 @@ impl Usage {
     pub async fn of_pods(&self, selection: &Selection) -> Result<Vec<Value>, ApiError> {
         let readings = self.readings().await?;
         let now = timestamp();
-        let items = self.objects("pods", selection)?;
+        let items = self.objects("pods", selection).await?;
         let items = items.iter().filter(|pod| pod["status"]["phase"] == "Running");
         let items = items.filter_map(|pod| {
             let node = pod["spec"]["nodeName"].as_str()?;
@@ -104,10 +104,10 @@ impl Usage {
         Ok(items.collect())
     }
 
-    fn objects(&self, plural: &str, selection: &Selection) -> Result<Vec<Value>, ApiError> {
+    async fn objects(&self, plural: &str, selection: &Selection) -> Result<Vec<Value>, ApiError> {
         let kind = Registry::kind("", "v1", plural).ok_or_else(ApiError::unknown_resource)?;
         let snapshot = self.registry.cache(kind)?.snapshot(selection)?;
-        Ok(snapshot.entries.iter().map(|entry| entry.object()).collect())
+        Ok(snapshot.objects().await)
     }
 
     /// The latest readings, scraped again if they are stale. Concurrent callers share one scrape.
@@ -117,7 +117,7 @@ impl Usage {
             return Ok(readings.clone());
         }
         let before = last.as_ref().map(|(_, readings)| readings.clone()).unwrap_or_default();
-        let nodes = self.objects("nodes", &Selection::default())?;
+        let nodes = self.objects("nodes", &Selection::default()).await?;
         // Detached, or one unreachable node would starve all clients with short timeouts.
         let this = self.clone();
         let round = tasks::detach("node-usage", async move {

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::Attributes;
+use crate::base::offload;
 use crate::base::status::ApiError;
 use crate::base::user::{User, user_info};
 use crate::security::authz::{Authorizer, review_attributes};
@@ -83,10 +84,10 @@ impl<'a> CelAuthorizer<'a> {
     /// checks and the cost limit bounds their number.
     pub(super) async fn evaluate<T: Send>(
         &self,
-        evaluate: impl Fn(&dyn cel::Authorizer) -> T + Send,
+        evaluate: impl Fn(&dyn cel::Authorizer) -> T + Send + Sync,
     ) -> T {
         loop {
-            let outcome = evaluate(self);
+            let outcome = offload::evaluate(|| evaluate(self)).await;
             let asked = std::mem::take(&mut *self.asked.lock());
             if asked.is_empty() {
                 return outcome;

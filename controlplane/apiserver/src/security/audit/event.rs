@@ -1,7 +1,11 @@
 //! Builds a request's audit event and logs it at each stage.
 
+use std::fs::File;
+use std::io::{self, Seek as _, Write};
+use std::pin::pin;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use http::{HeaderValue, StatusCode};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
@@ -13,10 +17,14 @@ use super::policy::{Level, Scope, Stage};
 use super::{Audit, RequestMetadata};
 use crate::base::body;
 use crate::base::exchange::{self, Response, Warnings};
+use crate::base::offload;
 use crate::base::request::RequestInfo;
 use crate::base::status::ApiError;
-use crate::base::streamed::{self, Collection};
+use crate::base::streamed;
 use crate::base::user::{User, user_info};
+
+/// The buffer for copying a long list into the log.
+const COPY_BYTES: usize = 256 << 10;
 
 /// The audit event of a request in progress.
 #[derive(Debug)]
@@ -24,7 +32,16 @@ pub(crate) struct Record {
     audit: Arc<Audit>,
     scope: Scope,
     event: Map<String, Value>,
+    /// The `responseObject` of a long list, and its size.
+    spooled: Option<(File, u64)>,
 }
+
+/// An extension of a response with a long list. It encodes the list again as compact JSON, without
+/// managed fields if its argument is true.
+#[derive(Clone)]
+pub(crate) struct ListAsJson(pub(crate) Arc<dyn Fn(bool) -> Encoding + Send + Sync>);
+
+type Encoding = BoxFuture<'static, Result<Response, ApiError>>;
 
 fn time(micros: u64) -> Value {
     let at = jiff::Timestamp::from_microsecond(micros as i64).unwrap_or_default();
@@ -73,7 +90,7 @@ impl Record {
         if info.is_resource {
             event.insert("objectRef".into(), object_ref(info));
         }
-        let mut record = Self { audit, scope, event };
+        let mut record = Self { audit, scope, event, spooled: None };
         record.log(Stage::RequestReceived);
         record
     }
@@ -96,8 +113,35 @@ impl Record {
         self.event.insert("stageTimestamp".into(), time(clock::wall_us()));
         let mut line =
             serde_json::to_vec(&self.event).expect("a JSON value always has a JSON form");
-        line.push(b'\n');
-        self.audit.log.write(&line);
+        let Some((mut list, bytes)) = self.spooled.take() else {
+            line.push(b'\n');
+            return self.audit.log.write(|log| log.write_all(&line), line.len() as u64);
+        };
+        line.pop();
+        line.extend_from_slice(b",\"responseObject\":");
+        let end = b"}\n";
+        let write = |log: &mut dyn Write| {
+            list.rewind()?;
+            log.write_all(&line)?;
+            // The line is ended in any case, so that it cannot spoil the next event.
+            let copied = io::copy(&mut io::BufReader::with_capacity(COPY_BYTES, list), log);
+            copied.and(log.write_all(end))
+        };
+        self.audit.log.write(write, (line.len() + end.len()) as u64 + bytes);
+    }
+
+    /// Encodes a long list into a file. Other events must wait while it is logged, so it cannot be
+    /// logged as it is encoded.
+    async fn spool(&self, list: ListAsJson) -> io::Result<(File, u64)> {
+        let mut file = self.audit.log.spool()?;
+        let encoded = list.0(self.scope.without_managed_fields).await;
+        let mut body = encoded.map_err(|error| io::Error::other(error.to_string()))?.into_body();
+        while let Some(frame) = body.frame().await {
+            // Compact JSON has no line break but the last.
+            file.write_all(frame?.into_data().unwrap_or_default().trim_ascii_end())?;
+        }
+        let bytes = file.stream_position()?;
+        Ok((file, bytes))
     }
 
     /// A handler has panicked.
@@ -182,11 +226,18 @@ impl Record {
         let is_unknown = response.status() == StatusCode::UNAUTHORIZED;
         let end =
             End(self, if is_unknown { Stage::ResponseStarted } else { Stage::ResponseComplete });
-        if end.0.scope.level == Level::RequestResponse
-            && response.extensions().get::<crate::base::exchange::Confidential>().is_none()
-            && (response.body().size_hint().exact().is_some() || Collection::is_in(&response))
-        {
-            return end.with_object(response).await;
+        let wants_object = end.0.scope.level == Level::RequestResponse
+            && response.extensions().get::<crate::base::exchange::Confidential>().is_none();
+        let list = response.extensions().get::<ListAsJson>().cloned();
+        let size = response.body().size_hint().exact();
+        match (list, size) {
+            (Some(list), _) if wants_object => Box::pin(end.with_list(list)).await,
+            (_, Some(_)) if wants_object => return end.with_object(response).await,
+            // A large request object comes with a large response.
+            (_, Some(bytes)) if end.0.wants_request() => {
+                offload::run(bytes as usize, pin!(async { drop(end) })).await;
+            }
+            _ => drop(end),
         }
         response
     }
@@ -210,9 +261,21 @@ fn decode(content_type: Option<&HeaderValue>, bytes: &[u8]) -> Option<Value> {
 struct End(Record, Stage);
 
 impl End {
+    /// Logs a long list. If that fails, the event is marked as Kubernetes marks one that it shortened.
+    async fn with_list(mut self, list: ListAsJson) {
+        match self.0.spool(list).await {
+            Ok(spooled) => self.0.spooled = Some(spooled),
+            Err(error) => {
+                tracing::error!(%error, "an audit event lacks its list");
+                let annotations = self.0.event.entry("annotations").or_insert(Value::Null);
+                annotations["audit.k8s.io/truncated"] = "true".into();
+            }
+        }
+        let _ = tasks::blocking(move || drop(self)).await;
+    }
+
     /// Buffers a response and logs its object.
     async fn with_object(mut self, response: Response) -> Response {
-        let is_long = Collection::is_in(&response);
         let (parts, content) = response.into_parts();
         let bytes = match content.collect().await {
             Ok(collected) => collected.to_bytes(),
@@ -224,19 +287,15 @@ impl End {
         };
         let content_type = parts.headers.get(http::header::CONTENT_TYPE).cloned();
         let response = http::Response::from_parts(parts, body::full(bytes.clone()));
-        let log = move || {
+        let size = bytes.len();
+        let log = pin!(async move {
             if let Some(object) = decode(content_type.as_ref(), &bytes) {
                 let object = self.0.shown(object);
                 self.0.event.insert("responseObject".into(), object);
             }
             drop(self);
-        };
-        if is_long {
-            // Decoding a whole list would stall the other tasks of this thread.
-            let _ = tasks::blocking(log).await;
-        } else {
-            log();
-        }
+        });
+        offload::run(size, log).await;
         response
     }
 }

@@ -2,7 +2,7 @@
 //! `blocking` mode.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Write as _};
+use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -58,10 +58,20 @@ impl Log {
         Ok(Self(Mutex::new(Target::File(rotated))))
     }
 
-    pub(super) fn write(&self, line: &[u8]) {
+    /// A file without a name, for a part of an event that is too long for memory.
+    pub(super) fn spool(&self) -> io::Result<File> {
+        let folder = match &*self.0.lock() {
+            Target::Output => std::env::temp_dir(),
+            Target::File(rotated) => rotated.path.with_file_name("."),
+        };
+        tempfile::tempfile_in(folder)
+    }
+
+    /// Lets `line` write an event of `bytes`.
+    pub(super) fn write(&self, line: impl FnOnce(&mut dyn Write) -> io::Result<()>, bytes: u64) {
         let written = match &mut *self.0.lock() {
-            Target::Output => io::stdout().write_all(line),
-            Target::File(rotated) => rotated.write(line),
+            Target::Output => line(&mut io::stdout().lock()),
+            Target::File(rotated) => rotated.write(line, bytes),
         };
         if let Err(error) = written {
             tracing::error!(%error, "cannot write an audit event");
@@ -74,12 +84,16 @@ fn open(path: &Path) -> io::Result<File> {
 }
 
 impl Rotated {
-    fn write(&mut self, line: &[u8]) -> io::Result<()> {
-        if self.bytes > 0 && self.bytes + line.len() as u64 > self.bytes_max {
+    fn write(
+        &mut self,
+        line: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+        bytes: u64,
+    ) -> io::Result<()> {
+        if self.bytes > 0 && self.bytes + bytes > self.bytes_max {
             self.rotate()?;
         }
-        self.file.write_all(line)?;
-        self.bytes += line.len() as u64;
+        line(&mut self.file)?;
+        self.bytes += bytes;
         Ok(())
     }
 
@@ -155,8 +169,8 @@ mod tests {
         for old in ["audit-2020-01-02T03-04-05.678.log", "audit-other.log", "x.log"] {
             std::fs::write(logs.join(old), "").unwrap();
         }
-        rotated.write(b"12345678\n").unwrap();
-        rotated.write(b"abcdefgh\n").unwrap();
+        rotated.write(|file| file.write_all(b"12345678\n"), 9).unwrap();
+        rotated.write(|file| file.write_all(b"abcdefgh\n"), 9).unwrap();
         let mut names: Vec<_> = std::fs::read_dir(logs)
             .unwrap()
             .map(|one| one.unwrap().file_name().into_string().unwrap())

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use http::header::{HeaderMap, USER_AGENT};
 
-pub(crate) use self::event::Record;
+pub(crate) use self::event::{ListAsJson, Record};
 use self::log::Log;
 use self::policy::Policy;
 use crate::base::configuration::{BadConfiguration, bad};
