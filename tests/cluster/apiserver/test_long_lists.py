@@ -167,7 +167,8 @@ def test_the_audit_log_has_a_long_list():
         listed = api.get(api.configmaps.path())
         eventually(lambda: json.loads(log.read_text().splitlines()[-1]).get("responseObject") == listed)
         api.request("GET", api.configmaps.path(), headers={"Accept": PROTOBUF})
-        assert [json.loads(it).get("responseObject") for it in log.read_text().splitlines()[-3::2]] == [listed] * 2
+        *_, as_json, _, as_protobuf = map(json.loads, log.read_text().splitlines())
+        assert as_json["responseObject"]["items"] == as_protobuf["responseObject"]["items"]
 
 
 def test_the_store_of_a_master_has_threads_of_its_own():

@@ -73,7 +73,9 @@ class Servers(contextlib.ExitStack):
             processes[url] = self.spawn(*program, *shared, *flags)
         return processes
 
-    def apiserver(self, *flags, store=None, program="kijabi", log="kijabi_apiserver::endpoints::health=error"):
+    def apiserver(
+        self, *flags, store=None, program="kijabi", log="kijabi_apiserver::endpoints::health=error"
+    ):
         """Starts an API server without controllers. Its administrator's client has a `process`."""
         port = free_port()
         kubeconfig = self.directory / f"admin-{port}.conf"
