@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher as _, Hash, RandomState};
+use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
 use kijabi_common::clock::Instant;
@@ -14,6 +15,9 @@ use super::{Entry, EventApi};
 use crate::limits;
 
 const COMBINED: &str = "(combined from similar events): ";
+// Differs from Kubernetes: client-go remembers a count after its Event has expired.
+/// How long the API server keeps an Event after its last write.
+const EVENT_TTL: Duration = Duration::from_secs(3_600);
 
 /// What to send.
 #[derive(Clone, Debug)]
@@ -49,6 +53,13 @@ struct TokenBucket {
     at: Instant,
 }
 
+impl TokenBucket {
+    /// Without the bucket's limit.
+    fn tokens(&self, now: Instant) -> f64 {
+        self.left + (now - self.at).as_secs_f64() / limits::EVENT_REFILL.as_secs_f64()
+    }
+}
+
 /// A map that forgets its oldest entries beyond [`limits::EVENT_MEMORY_MAX`].
 struct BoundedMap<V> {
     entries: BTreeMap<Digest, V>,
@@ -70,6 +81,12 @@ impl<V> BoundedMap<V> {
             self.order.push_back(key);
         }
         self.entries.entry(key).or_insert_with(fresh)
+    }
+
+    fn retain(&mut self, is_needed: impl Fn(&V) -> bool) {
+        self.entries.retain(|_, value| is_needed(value));
+        self.order.retain(|key| self.entries.contains_key(key));
+        self.order.shrink_to_fit();
     }
 }
 
@@ -130,6 +147,18 @@ impl Correlator {
         }
     }
 
+    /// Forgets what no later event depends on. Returns whether anything is left.
+    pub(super) fn expire(&mut self, now: Instant) -> bool {
+        let window = match self.api {
+            EventApi::Core => EVENT_TTL,
+            EventApi::Series => limits::EVENT_SERIES_WINDOW,
+        };
+        self.sent.retain(|it| now - it.last <= window);
+        self.similar.retain(|it| now - it.first <= limits::EVENT_SIMILAR_WINDOW);
+        self.allowances.retain(|it| it.tokens(now) < f64::from(limits::EVENT_BURST_MAX));
+        self.sent.order.len() + self.similar.order.len() + self.allowances.order.len() > 0
+    }
+
     fn digest(&self, parts: impl Hash) -> Digest {
         self.keys.each_ref().map(|key| key.hash_one(&parts))
     }
@@ -155,8 +184,7 @@ impl Correlator {
     fn allowed(&mut self, object: Digest, now: Instant) -> bool {
         let burst = f64::from(limits::EVENT_BURST_MAX);
         let allowance = self.allowances.entry(object, || TokenBucket { left: burst, at: now });
-        let refilled = (now - allowance.at).as_secs_f64() / limits::EVENT_REFILL.as_secs_f64();
-        allowance.left = (allowance.left + refilled).min(burst);
+        allowance.left = allowance.tokens(now).min(burst);
         allowance.at = now;
         if allowance.left < 1.0 {
             return false;
@@ -199,7 +227,6 @@ mod tests {
     use super::*;
     use crate::events::EventType;
     use k8s_openapi::api::core::v1::ObjectReference;
-    use std::time::Duration;
 
     fn note(object: &str, message: &str) -> Entry {
         Entry {
@@ -218,6 +245,7 @@ mod tests {
             .iter()
             .map(|(object, message, second)| {
                 let now = start + Duration::from_secs(*second);
+                correlator.expire(now);
                 match correlator.correlate(note(object, message), now, Timestamp::UNIX_EPOCH) {
                     Some(action) => format!("{} x{}", action.note.message, action.count),
                     None => "-".to_owned(),
@@ -268,6 +296,16 @@ mod tests {
     async fn a_series_is_written_at_powers_of_two_and_starts_anew_after_its_window() {
         let notes = [("p", "a", 0), ("p", "b", 1), ("p", "c", 2), ("p", "d", 3), ("p", "e", 900)];
         assert_eq!(run(EventApi::Series, &notes), ["a x1", "b x2", "-", "d x4", "e x1"]);
+    }
+
+    #[test]
+    fn nothing_is_remembered_once_the_events_have_expired() {
+        for (api, seconds) in [(EventApi::Core, 3_600), (EventApi::Series, 360)] {
+            let (mut correlator, start) = (Correlator::new(api), kijabi_common::clock::now());
+            correlator.correlate(note("p", "a"), start, Timestamp::UNIX_EPOCH);
+            assert!(correlator.expire(start + Duration::from_secs(seconds)));
+            assert!(!correlator.expire(start + Duration::from_secs(seconds + 1)));
+        }
     }
 
     #[test]

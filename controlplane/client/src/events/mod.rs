@@ -214,22 +214,41 @@ enum Target {
     Series { client: Client, instance: String },
 }
 
+/// The next event to write. Until then, the correlator forgets old ones at `expiry`.
+async fn next_action(
+    queue: &mut mpsc::Receiver<Queued>,
+    correlator: &mut Correlator,
+    expiry: &mut Option<clock::Instant>,
+) -> Option<Action> {
+    const EXPIRY_INTERVAL: std::time::Duration = std::time::Duration::from_secs(60);
+    loop {
+        let now = clock::now();
+        if expiry.is_some_and(|at| at <= now) {
+            *expiry = correlator.expire(now).then_some(now + EXPIRY_INTERVAL);
+        }
+        let queued = match *expiry {
+            Some(at) => tokio::time::timeout(at - now, queue.recv()).await,
+            None => Ok(queue.recv().await),
+        };
+        let Ok(queued) = queued else { continue };
+        let ((note, at), now) = (*queued?, clock::now());
+        expiry.get_or_insert(now + EXPIRY_INTERVAL);
+        if let Some(action) = correlator.correlate(note, now, at) {
+            return Some(action);
+        }
+    }
+}
+
 async fn send_all(sender: Arc<Sender>, queue: mpsc::Receiver<Queued>) {
     let (api, requests_max) = match sender.target {
         Target::Core { host: Some(_), .. } => (EventApi::Core, 1),
         Target::Core { host: None, .. } => (EventApi::Core, limits::EVENT_REQUESTS_MAX),
         Target::Series { .. } => (EventApi::Series, limits::EVENT_REQUESTS_MAX),
     };
-    let mut correlator = Correlator::new(api);
-    let actions =
-        stream::unfold(
-            queue,
-            |mut queue| async move { queue.recv().await.map(|note| (*note, queue)) },
-        )
-        .filter_map(|(note, at)| {
-            let action = correlator.correlate(note, clock::now(), at);
-            async move { action }
-        });
+    let actions = stream::unfold((queue, Correlator::new(api), None), |mut state| async move {
+        let action = next_action(&mut state.0, &mut state.1, &mut state.2).await?;
+        Some((action, state))
+    });
     // The latest in-flight write of each Event. Concurrent writes to one Event would conflict, and
     // an older count could land last.
     let mut writes: Vec<(String, oneshot::Receiver<()>)> = Vec::new();
