@@ -98,6 +98,16 @@ impl History {
         Ok(Self { db, directory, settings, content, totals, writer, burst })
     }
 
+    /// The bytes of memory in RocksDB's block cache, memtables and readers of open files.
+    pub fn memory_bytes(&self) -> u64 {
+        let parts = [
+            "rocksdb.block-cache-usage",
+            "rocksdb.size-all-mem-tables",
+            "rocksdb.estimate-table-readers-mem",
+        ];
+        parts.into_iter().filter_map(|name| self.db.property_int_value(name).ok()?).sum()
+    }
+
     /// Whether [`History::settle`] has something to do.
     pub fn is_unsettled(&self) -> bool {
         self.burst.load(Ordering::Relaxed) > BURST_LOGGED_BYTES

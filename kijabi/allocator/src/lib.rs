@@ -5,6 +5,7 @@
 //! No option of mimalloc's changes that: its own regular look counts allocations, not time.
 
 mod compat;
+mod count;
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -15,6 +16,7 @@ pub use mimalloc::MiMalloc;
 
 #[expect(deprecated, reason = "keeps the released paths")]
 pub use crate::compat::{keep_recent, stop_keeping};
+pub use crate::count::live_bytes;
 
 /// Larger blocks come from the C library, which joins them when they are freed. Most are buffers that
 /// last a moment, and mimalloc would keep pages for each of their sizes in each thread.
@@ -38,29 +40,40 @@ fn is_plain(layout: Layout) -> bool {
     layout.align() <= size_of::<usize>()
 }
 
+/// Counts the `growth` if the allocation has succeeded.
+fn counted(block: *mut u8, growth: isize) -> *mut u8 {
+    if !block.is_null() {
+        count::add(growth);
+    }
+    block
+}
+
 #[allow(unsafe_code, reason = "a block's size tells where it came from")]
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        unsafe {
+        let block = unsafe {
             match (is_small(layout.size()), is_plain(layout)) {
                 (true, true) => libmimalloc_sys::mi_malloc(layout.size()).cast(),
                 (true, false) => MiMalloc.alloc(layout),
                 (false, _) => System.alloc(layout),
             }
-        }
+        };
+        counted(block, layout.size() as isize)
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        unsafe {
+        let block = unsafe {
             if is_small(layout.size()) {
                 MiMalloc.alloc_zeroed(layout)
             } else {
                 System.alloc_zeroed(layout)
             }
-        }
+        };
+        counted(block, layout.size() as isize)
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        count::add(-(layout.size() as isize));
         unsafe {
             if is_small(layout.size()) {
                 MiMalloc.dealloc(block, layout);
@@ -71,7 +84,7 @@ unsafe impl GlobalAlloc for Allocator {
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        match (is_small(layout.size()), is_small(size)) {
+        let block = match (is_small(layout.size()), is_small(size)) {
             (true, true) if is_plain(layout) => unsafe {
                 libmimalloc_sys::mi_realloc(block.cast(), size).cast()
             },
@@ -83,9 +96,10 @@ unsafe impl GlobalAlloc for Allocator {
                     moved.copy_from_nonoverlapping(block, size.min(layout.size()));
                     self.dealloc(block, layout);
                 }
-                moved
+                return moved;
             },
-        }
+        };
+        counted(block, size as isize - layout.size() as isize)
     }
 }
 

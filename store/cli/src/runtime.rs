@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::future::LocalBoxFuture;
+pub use kijabi_allocator::live_bytes;
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_server::logging::lines;
 use parking_lot::Mutex;

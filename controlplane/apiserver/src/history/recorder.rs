@@ -32,6 +32,10 @@ static RECORDING: LazyLock<Option<IntGauge>> = LazyLock::new(|| {
 static BYTES: LazyLock<Option<IntGauge>> = LazyLock::new(|| {
     register_int_gauge!("kijabi_history_bytes", "Bytes of the history's budget in use.").ok()
 });
+static MEMORY: LazyLock<Option<IntGauge>> = LazyLock::new(|| {
+    register_int_gauge!("kijabi_history_rocksdb_memory_bytes", "Memory that its RocksDB holds.")
+        .ok()
+});
 
 /// Why recording has stopped.
 #[derive(Debug, thiserror::Error)]
@@ -276,6 +280,7 @@ fn write(
     history.trim()?;
     let bytes = history.summary(end.time).map_or(0, |summary| summary.bytes);
     BYTES.iter().for_each(|gauge| gauge.set(bytes as i64));
+    MEMORY.iter().for_each(|gauge| gauge.set(history.memory_bytes() as i64));
     Ok(())
 }
 

@@ -5,6 +5,7 @@
 
 mod corruption;
 mod large;
+mod memory;
 mod options;
 mod salvage;
 mod sizing;

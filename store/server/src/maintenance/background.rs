@@ -152,6 +152,7 @@ impl DatabaseSize {
         loop {
             interval.tick().await;
             self.measure(&applier);
+            self.0.metrics.disk.rocksdb_memory.set(applier.state().memory_bytes() as i64);
         }
     }
 }

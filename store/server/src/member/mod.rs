@@ -142,6 +142,11 @@ impl Member {
         })
     }
 
+    /// The bytes of memory that RocksDB holds for it.
+    pub fn rocksdb_memory_bytes(&self) -> u64 {
+        self.store.lock().as_ref().map_or(0, |it| it.metrics().disk.rocksdb_memory.get() as u64)
+    }
+
     /// What is wrong with its storage now.
     pub fn troubles(&self) -> Troubles {
         let health = self.store.lock().as_ref().map(|store| store.health().clone());

@@ -1,4 +1,4 @@
-//! The `etcd_disk_*` metrics.
+//! The `etcd_disk_*` metrics, and RocksDB's memory.
 //!
 //! The state is written without an fsync, since the WAL is durable. So the backend commit duration
 //! is the time for which readers are blocked, not a sync.
@@ -17,6 +17,7 @@ pub(crate) struct DiskMetrics {
     defrag: Histogram,
     defrag_inflight: IntGauge,
     snapshot: Histogram,
+    pub(crate) rocksdb_memory: IntGauge,
 }
 
 // === impl DiskMetrics ===
@@ -56,6 +57,11 @@ impl DiskMetrics {
                 "backend_snapshot",
                 "How long it takes to send a snapshot.",
                 exponential(0.01, 2.0, 17),
+            ),
+            rocksdb_memory: gauge(
+                registry,
+                "kijabi_store_rocksdb_memory_bytes",
+                "Memory in RocksDB's block cache, memtables and file readers.",
             ),
         }
     }
