@@ -3,6 +3,7 @@
 #   ansible-playbook -i inventory.yaml cluster.yaml
 #   ansible-playbook -i inventory.yaml cluster.yaml -e kijabi_backup=FILE    # after the loss of all masters
 #
+# A flag that you remove from the inventory is unset.
 # FILE is on the first master. A --limit must include the masters. Give --forks if there are more than five masters.
 - name: Kijabi
   hosts: masters:workers
@@ -49,7 +50,7 @@
       no_log: true
 
     - name: Run init or join
-      ansible.builtin.command: "kijabi {{ 'init' if founds else 'join' }} --config {{ directory }}/flags.yaml --data-dir {{ data }}"
+      ansible.builtin.command: "kijabi {{ 'init' if founds else 'join' }} --config {{ directory }}/flags.yaml --prune --data-dir {{ data }}"
       register: run
       changed_when: "'[settings] unchanged' not in run.stdout"
       # The token may have expired, and init is about to renew it.

@@ -30,6 +30,9 @@ pub(crate) struct Machine {
     /// A YAML file with any of these flags, as `flag-name: value`; the command line comes first.
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,
+    /// Unset the settings that an earlier command with --config has given, and this one does not.
+    #[arg(long, requires = "config")]
+    pub(crate) prune: bool,
     /// This node's name; the host name if not given.
     #[arg(long)]
     pub(crate) node_name: Option<String>,
@@ -123,6 +126,18 @@ pub(crate) struct Machine {
     /// Where to link the administrator's kubeconfig.
     #[arg(long, default_value = "/etc/kubernetes/admin.conf")]
     pub(crate) admin_kubeconfig: PathBuf,
+}
+
+impl Machine {
+    /// Validates the components' flags, and warns of those that have no effect.
+    pub(crate) fn resolve(&mut self) -> anyhow::Result<()> {
+        for (name, part) in self.disabled.misspelt() {
+            crate::process::say(format_args!(
+                "[WARNING] --disable {name} is taken as the name of a manifest (did you mean {part}?)"
+            ));
+        }
+        self.components.resolve()
+    }
 }
 
 #[derive(Args, Debug)]
@@ -295,6 +310,9 @@ pub(crate) struct Recover {
     /// Restore this backup of the cluster (a file or s3://BUCKET/KEY) instead of keeping the store's data.
     #[arg(long, value_name = "BACKUP")]
     pub(crate) from_backup: Option<Location>,
+    /// With `Decryption`, restore a backup although some of its objects cannot be decrypted.
+    #[arg(long, value_name = "CHECK", value_parser = ["Decryption"], ignore_case = true, requires = "from_backup")]
+    pub(crate) ignore_preflight_errors: Vec<String>,
     /// Do not ask for confirmation.
     #[arg(long, short)]
     pub(crate) force: bool,

@@ -49,6 +49,7 @@ impl Handover {
         let whole = Configuration::with(&data, settings.clone());
         let saved = whole.unwrap_or_else(|_| Configuration::new(&data, settings)).values();
         let mut all = applied.working(&saved);
+        all.extend(applied.cached(&saved));
         let Applied { document, started_with, .. } = applied;
         for (name, then) in started_with.into_iter().flatten() {
             let files = |value| items(value).iter().filter(|it| it.is_object()).count();

@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::table::{self, Form};
-use super::values::{self, Values};
+use super::values::{self, File, Values};
 
 pub(crate) const FILE: &str = "settings.applied";
 
@@ -30,6 +31,7 @@ pub(crate) struct Applied {
     pub(crate) document: Option<Document>,
     /// The local values that the last version replaced, for a rollback.
     replaced: Document,
+    /// With the files' contents, which makes it their cache.
     pub(crate) started_with: Option<Values>,
     /// The version that failed here (`None` for a local change), and why.
     pub(crate) failure: Option<(Option<i64>, String)>,
@@ -122,11 +124,31 @@ impl Applied {
         let others = saved.clone().into_iter().filter(|it| !is_argument(&it.0));
         others.chain(started.filter(|it| is_argument(&it.0))).collect()
     }
+
+    /// The API server's arguments as of the last start, where `saved` names the same files but those
+    /// have been edited or deleted.
+    pub(crate) fn cached(&self, saved: &Values) -> Values {
+        let path = |item: &Value| File::of(item).map_or_else(|| values::show(item), |it| it.path);
+        let is_copied = |item: &Value| File::of(item).is_some_and(|it| it.text.is_some());
+        let mut cached = self.started_with.clone().unwrap_or_default();
+        if saved.contains_key(table::ENCRYPTION_RELOAD) {
+            // Its keys may have been rotated since, without a start.
+            cached.remove(table::ENCRYPTION);
+        }
+        cached.retain(|name, then| {
+            let (was, is) = (values::items(then), values::items(values::get(saved, name)));
+            table::is_of_api_server(name)
+                && was.iter().all(is_copied)
+                && was.iter().map(path).eq(is.iter().map(path))
+                && !values::has(saved, name, then)
+        });
+        cached
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
 
@@ -143,6 +165,24 @@ mod tests {
         assert_eq!(applied.merge(&first.clone().changed(&change), &own), change);
         own.extend(change);
         assert_eq!(applied.merge(&first, &own), of(json!({"etcd-arg:a": 7, "etcd-arg:c": null})));
+    }
+
+    #[test]
+    fn a_copy_stands_in_only_for_the_file_that_it_was_made_of() {
+        let name = table::ENCRYPTION;
+        let file = |text: &str| json!([File::new("/a".into(), text.into())]);
+        let started = of(json!({name: file("one")}));
+        let applied = Applied { started_with: Some(started.clone()), ..Applied::default() };
+        for (saved, is_cached) in [
+            (json!({name: file("one")}), false),
+            (json!({name: file("two")}), true),
+            (json!({name: ["/a"]}), true),
+            (json!({name: ["/b"]}), false),
+            (json!({}), false),
+            (json!({name: ["/a"], table::ENCRYPTION_RELOAD: ["true"]}), false),
+        ] {
+            assert_eq!(applied.cached(&of(saved.clone())) == started, is_cached, "{saved}");
+        }
     }
 
     #[test]

@@ -167,6 +167,34 @@ impl Configuration {
         format!("--{flag}={}", path.display())
     }
 
+    /// Points these arguments at copies with the given contents. Not to be saved: the next start
+    /// looks at the originals again.
+    pub(crate) fn with_cached(mut self, cached: &Values) -> anyhow::Result<Self> {
+        let mut edits = Values::new();
+        for (name, value) in cached {
+            let mut copies = Vec::new();
+            let texts = items(value).iter().filter_map(|it| File::of(it)?.text);
+            for (number, text) in texts.enumerate() {
+                let file = format!("cached-{number}-{}", table::split(name).1);
+                let path = self.data.join(INHERITED_DIR).join(file);
+                copies.push(json!(path.display().to_string()));
+                self.copies.insert(path, text);
+            }
+            edits.insert(name.clone(), copies.into());
+        }
+        if edits.is_empty() { Ok(self) } else { self.changed(&edits) }
+    }
+
+    /// The path and the text of the API server's own `--encryption-provider-config`.
+    pub(crate) fn own_encryption(&self) -> anyhow::Result<Option<(PathBuf, String)>> {
+        let all = values::arguments(self.settings.plane()?.apiserver_args.iter().map(|it| &**it));
+        let flag = table::split(table::ENCRYPTION).1;
+        let Some((_, path)) = all.into_iter().rfind(|it| it.0 == flag) else { return Ok(None) };
+        let text = self.read(path.as_ref());
+        let text = text.with_context(|| format!("--{flag}: cannot read {path}"))?;
+        Ok(Some((path.into(), text)))
+    }
+
     /// Applies the edits in memory.
     pub(crate) fn changed(mut self, edits: &Values) -> anyhow::Result<Self> {
         let (mut tree, defaults) = (self.tree(), Self::defaults());
@@ -212,14 +240,22 @@ impl Configuration {
         Ok(self)
     }
 
-    /// Writes the files that differ. `machine.yaml` is last, because it marks a machine as set up.
-    pub(crate) fn save(&self) -> anyhow::Result<()> {
-        let (data, old) = (&self.data, Self::with(&self.data, self.settings.clone())?);
+    pub(crate) fn save_copies(&self) -> anyhow::Result<()> {
         for (path, text) in &self.copies {
-            let made = std::fs::create_dir_all(data.join(INHERITED_DIR));
+            if config_text::read(path).is_ok_and(|it| it == *text) {
+                continue;
+            }
+            let made = std::fs::create_dir_all(self.data.join(INHERITED_DIR));
             made.with_context(|| format!("cannot create {}", path.display()))?;
             kijabi_pki::write_private(path, text.as_bytes())?;
         }
+        Ok(())
+    }
+
+    /// Writes the files that differ. `machine.yaml` is last, because it marks a machine as set up.
+    pub(crate) fn save(&self) -> anyhow::Result<()> {
+        let (data, old) = (&self.data, Self::with(&self.data, self.settings.clone())?);
+        self.save_copies()?;
         let write =
             |name: &str, text: &str| kijabi_pki::write_private(&data.join(name), text.as_bytes());
         if old.components != self.components {

@@ -48,6 +48,13 @@ impl Disabled {
         add_ons
     }
 
+    /// The names that are close to that of a built-in part, each with that part.
+    pub(crate) fn misspelt(&self) -> Vec<(String, &'static str)> {
+        let near =
+            |name: String| kijabi_common::spelling::nearest(&name, PARTS).map(|it| (name, it));
+        self.manifests().into_iter().filter_map(near).collect()
+    }
+
     /// A manifest may have the name of the part that it replaces.
     pub(crate) fn manifests(&self) -> Vec<String> {
         self.disable.iter().filter(|name| !PARTS.contains(&name.as_str())).cloned().collect()

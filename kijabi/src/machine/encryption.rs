@@ -55,7 +55,7 @@ fn new_secret() -> String {
 }
 
 /// `identity` reads the Secrets of a restored or migrated cluster that did not encrypt them.
-fn plain() -> Value {
+pub(crate) fn plain() -> Value {
     json!({
         "apiVersion": "apiserver.config.k8s.io/v1",
         "kind": "EncryptionConfiguration",

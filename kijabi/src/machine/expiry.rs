@@ -15,6 +15,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(3_600);
 const CLOCK_INTERVAL: Duration = Duration::from_secs(5);
 /// The remaining validity below which a certificate is renewed.
 const LEFT_MIN_SECONDS: u64 = 30 * 86_400;
+/// The remaining validity below which a renewal no longer waits for other machines.
+const URGENT_SECONDS: u64 = 86_400;
 
 /// A certificate on this machine.
 #[derive(Debug, PartialEq, Eq)]
@@ -49,12 +51,23 @@ pub(crate) async fn due(data: &Path) {
             continue;
         }
         looked = now;
-        let all = all(data);
-        let ends = |it: &Certificate| it.is_renewed(&all) && it.not_after < now + LEFT_MIN_SECONDS;
-        if all.iter().any(ends) || postdated(&all).next().is_some() {
+        if needs_renewal(data, now + LEFT_MIN_SECONDS) {
             return;
         }
     }
+}
+
+/// Resolves once a renewal cannot wait any longer.
+pub(crate) async fn overdue(data: &Path) {
+    while !needs_renewal(data, clock::wall_ms() / 1_000 + URGENT_SECONDS) {
+        tokio::time::sleep(CLOCK_INTERVAL).await;
+    }
+}
+
+fn needs_renewal(data: &Path, by_second: u64) -> bool {
+    let all = all(data);
+    let ends = |it: &Certificate| it.is_renewed(&all) && it.not_after < by_second;
+    all.iter().any(ends) || postdated(&all).next().is_some()
 }
 
 fn not_yet_valid(all: &[Certificate]) -> impl Iterator<Item = &Certificate> {

@@ -17,6 +17,8 @@ pub(crate) const HISTORY_DIR: &str = "history";
 pub(crate) const MANIFESTS_DIR: &str = "manifests";
 /// Copies of the files that the cluster's settings name.
 pub(crate) const INHERITED_DIR: &str = "inherited";
+/// The names of the settings that `--config` has given.
+pub(crate) const GIVEN_SETTINGS: &str = "settings.given";
 pub(crate) const STORE_DIR: &str = "store";
 pub(crate) const PKI_DIR: &str = "pki";
 pub(crate) const PID_FILE: &str = "kijabi.pid";
@@ -43,6 +45,7 @@ const OWN: [(&str, &[&str]); 6] = [
             super::applied::FILE,
             super::trial::FILE,
             super::trial::LOCK,
+            GIVEN_SETTINGS,
             "holder",
             "fenced",
             "last-error",
@@ -61,6 +64,7 @@ const OWN: [(&str, &[&str]); 6] = [
             "upgrade.failed",
             "upgrade.program",
             "kijabi.log",
+            "kijabi.log.1",
             PID_FILE,
         ],
     ),

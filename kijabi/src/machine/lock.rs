@@ -18,6 +18,15 @@ pub(crate) fn hold(data: &Path) -> anyhow::Result<File> {
 /// Locks a file until it is dropped. Fails with the message `taken` if another process holds the lock.
 pub(crate) fn hold_file(path: &Path, taken: &str) -> anyhow::Result<File> {
     let file = File::options().create(true).truncate(false).write(true).open(path);
+    locked(file, path, taken)
+}
+
+/// Like [`hold_file`], for a directory.
+pub(crate) fn hold_directory(path: &Path, taken: &str) -> anyhow::Result<File> {
+    locked(File::open(path), path, taken)
+}
+
+fn locked(file: std::io::Result<File>, path: &Path, taken: &str) -> anyhow::Result<File> {
     let file = file.with_context(|| format!("cannot open {}", path.display()))?;
     rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)
         .with_context(|| taken.to_owned())?;

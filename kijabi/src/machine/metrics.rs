@@ -1,4 +1,4 @@
-//! Machine-level metrics for the store member and certificates. The bundled alerts use these, so
+//! Machine-level metrics for memory, the store member and certificates. The bundled alerts use these, so
 //! that one token suffices and the store's metrics port can stay closed.
 
 use std::convert::Infallible;
@@ -17,12 +17,13 @@ const STORE_INTERVAL: Duration = Duration::from_secs(5);
 const CERTIFICATES_INTERVAL: Duration = Duration::from_secs(60);
 const NONE: &[&str] = &[];
 
-static STORE: LazyLock<[IntGaugeVec; 4]> = LazyLock::new(|| {
+static STORE: LazyLock<[IntGaugeVec; 5]> = LazyLock::new(|| {
     [
         ("kijabi_store_has_leader", "1 while this machine's store member knows a leader."),
         ("kijabi_store_voters", "Voting members of the store."),
         ("kijabi_store_size_bytes", "Size of the store, as the quota counts it."),
         ("kijabi_store_quota_bytes", "Size at which the store refuses writes."),
+        ("kijabi_store_rocksdb_memory_bytes", "Memory that the store's RocksDB holds."),
     ]
     .map(|(name, help)| ApiServer.gauge(name, help, NONE))
 });
@@ -35,6 +36,11 @@ static TROUBLES: LazyLock<[IntGaugeVec; 3]> = LazyLock::new(|| {
         ("invariant_violations_total", "Violations of the store's invariants."),
     ]
     .map(|(name, help)| ApiServer.gauge(name, help, NONE))
+});
+
+static LIVE_BYTES: LazyLock<[IntGaugeVec; 2]> = LazyLock::new(|| {
+    let help = "Memory that the process has allocated and not freed, without RocksDB's.";
+    [ApiServer, Kubelet].map(|it| it.gauge("kijabi_allocator_live_bytes", help, NONE))
 });
 
 struct Certificates {
@@ -64,6 +70,17 @@ static CERTIFICATES: LazyLock<Certificates> = LazyLock::new(|| {
     }
 });
 
+/// Keeps the allocator's metric up to date until dropped.
+pub(crate) async fn follow_allocator() {
+    let mut ticks = clock::every(STORE_INTERVAL);
+    loop {
+        ticks.tick().await;
+        for gauge in LIVE_BYTES.iter() {
+            gauge.with_label_values(NONE).set(kijabi_store::runtime::live_bytes() as i64);
+        }
+    }
+}
+
 /// Keeps the store's metrics up to date until dropped.
 pub(crate) async fn follow_store(member: &Member) -> Infallible {
     let mut ticks = clock::every(STORE_INTERVAL);
@@ -80,7 +97,8 @@ pub(crate) async fn follow_store(member: &Member) -> Infallible {
             STORE[0].with_label_values(NONE).set(0);
             continue;
         };
-        let values = [u64::from(now.has_leader), now.voters, now.size_bytes, now.quota_bytes];
+        let memory = member.rocksdb_memory_bytes();
+        let values = [now.has_leader.into(), now.voters, now.size_bytes, now.quota_bytes, memory];
         for (gauge, value) in STORE.iter().zip(values) {
             gauge.with_label_values(NONE).set(value as i64);
         }

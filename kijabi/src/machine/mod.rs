@@ -17,6 +17,7 @@ pub(crate) mod ingress;
 pub(crate) mod layout;
 pub(crate) mod lease_identity;
 pub(crate) mod lock;
+pub(crate) mod log_file;
 pub(crate) mod metrics;
 pub(crate) mod nat;
 pub(crate) mod node_flags;

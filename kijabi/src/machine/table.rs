@@ -42,6 +42,8 @@ pub(crate) struct Setting {
 pub(crate) const BACKUP: &str = "backup-dir";
 pub(crate) const SCHEDULER: &str = "scheduler-arg";
 pub(crate) const ENCRYPTION: &str = "apiserver-arg:encryption-provider-config";
+pub(crate) const ENCRYPTION_RELOAD: &str =
+    "apiserver-arg:encryption-provider-config-automatic-reload";
 const RANGES: &str =
     "its addresses are in use; docs/guides/networking.md says how to add a second family";
 const REJOIN: &str = "it is chosen when a machine is set up";
@@ -140,6 +142,10 @@ pub(crate) fn find(name: &str) -> anyhow::Result<Setting> {
     })?;
     let exception = EXCEPTIONS.into_iter().find(|it| name.starts_with(it.0));
     Ok(exception.map_or(row, |(_, scope, fixed)| Setting { scope, fixed, ..row }))
+}
+
+pub(crate) fn is_of_api_server(name: &str) -> bool {
+    split(name).0 == "apiserver-arg"
 }
 
 pub(crate) fn is_of_cluster(name: &str) -> bool {

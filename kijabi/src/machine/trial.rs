@@ -70,7 +70,12 @@ pub(crate) fn order(
 pub(crate) fn at_start(data: &Path) -> anyhow::Result<()> {
     let mut applied = Applied::load(data);
     applied.failure = None;
-    match Trial::load(data) {
+    let trial = Trial::load(data);
+    if let Some((trial, started)) = trial.as_ref().zip(applied.started_with.as_mut()) {
+        // No cached copy may stand in for a file that is on trial.
+        started.retain(|name, _| !trial.edits.contains_key(name));
+    }
+    match trial {
         Some(trial) if trial.has_begun => {
             let why = trial.failure.unwrap_or_else(|| "it was stopped during the trial".into());
             tracing::error!("returning to the previous settings: {why}");
@@ -90,7 +95,11 @@ pub(crate) fn at_start(data: &Path) -> anyhow::Result<()> {
         }
         None => {}
     }
-    applied.started_with = Configuration::load(data).ok().map(|it| it.values());
+    if let Ok(mut saved) = Configuration::load(data).map(|it| it.values()) {
+        // An edited file replaces its copy only once it has been checked.
+        saved.extend(applied.cached(&saved));
+        applied.started_with = Some(saved);
+    }
     // A machine with a full disk still starts.
     if let Err(error) = applied.save(data) {
         tracing::warn!("cannot record the settings in force: {error:#}");

@@ -86,6 +86,11 @@ pub(crate) fn shown(values: &Values) -> Values {
     values.iter().map(|(name, value)| (name.clone(), show(value).into())).collect()
 }
 
+/// Whether an argument names files, all of which could be read.
+pub(crate) fn has_files(value: &Value) -> bool {
+    !items(value).is_empty() && items(value).iter().all(Value::is_object)
+}
+
 pub(crate) fn has(values: &Values, name: &str, value: &Value) -> bool {
     show(get(values, name)) == show(value)
 }

@@ -6,13 +6,14 @@ use anyhow::Context as _;
 use kijabi_common::clock;
 
 use crate::cli::machine as flags;
-use crate::cluster::{kubeadm, voters};
+use crate::cluster::kubeadm;
 use crate::machine::identity::NodeIdentity;
 use crate::machine::sealed::CertificateKey;
 use crate::machine::servers::Servers;
 use crate::machine::settings::Settings;
 use crate::machine::{api, expiry, layout, service};
 use crate::process::say;
+use crate::run::turn;
 
 const DAY: u64 = 86_400;
 
@@ -54,7 +55,7 @@ async fn renew(data: &Path) -> anyhow::Result<()> {
     let (data, settings) = Settings::of_machine(data)?;
     if settings.control_plane.is_some() {
         layout::check_keys(&data, true)?;
-        voters::check_restart(&data, &settings).await?;
+        let _turn = turn::take_if_possible(&data, &settings, "certs").await?;
         service::stop(&data).await?;
         // Startup reissues missing certificates.
         for certificate in expiry::all(&data).iter().filter(|it| it.is_generated) {

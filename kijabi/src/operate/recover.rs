@@ -13,17 +13,20 @@ use anyhow::{Context as _, bail, ensure};
 use kijabi_pki::write_private;
 use kijabi_server::Member;
 
-use crate::backup::cluster as cluster_backup;
+use crate::backup::cluster::{self as cluster_backup, restore};
 use crate::cli::machine as flags;
 use crate::cluster::access::Access;
 use crate::cluster::store::Client as StoreClient;
 use crate::cluster::survey::Survey;
 use crate::cluster::{cluster_info, key_sync};
+use crate::machine::configuration::Configuration;
 use crate::machine::servers::Servers;
 use crate::machine::settings::Settings;
+use crate::machine::values::Values;
 use crate::machine::{address, api, expiry, layout, lock, service, store_args};
 use crate::process::{confirm, say};
 use crate::run::fence;
+use crate::run::startup::Start;
 
 /// Exists from the first change until the recovery is complete.
 const MARK: &str = "recovery.begun";
@@ -34,6 +37,7 @@ pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
     let (data, mut settings) = Settings::of_machine(&args.data.data_dir)?;
     let port = settings.plane()?.bind_port;
     address::check(&settings)?;
+    let _alone = lock::hold_directory(&data, "another recovery is in progress")?;
     let backup = cluster_backup::fetch(args.from_backup.as_ref(), &data).await?;
     let saved = backup.as_deref().map(|it| cluster_backup::check_own(it, &data)).transpose()?;
     let survey = Survey::take(&data, Some(&settings)).await;
@@ -46,25 +50,23 @@ pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
         layout::check_keys(&data, true)?;
     }
     if !args.force {
-        let lost = match &saved {
-            Some(time) => format!("Everything written after {time} is lost."),
-            None => "Writes that have not reached this machine are lost.".to_owned(),
-        };
-        let others = "Other control plane machines have to be reset and to join again.";
-        confirm(
-            "recover",
-            &format!("This machine becomes the whole control plane. {lost} {others}"),
-        )?;
+        ask(saved.as_deref())?;
     }
 
+    let mut keys = None;
+    if let Some(backup) = backup.as_deref() {
+        let all = Start::of(&Configuration::new(&data, settings.clone()), &Values::new())?;
+        let ignored = &args.ignore_preflight_errors;
+        keys = Some(restore::stage_in_place(backup, &all.configuration, ignored).await?);
+    }
     write_private(&data.join(MARK), b"")?;
     say(format_args!("[recover] stopping this machine's control plane; its pods keep running"));
     service::stop(&data).await?;
     let held = lock::hold(&data)?;
-    cluster_backup::commit_staged(&data)?;
-    if let Some(backup) = backup.as_deref() {
-        cluster_backup::restore_own(backup, &data, &settings)?;
+    if let Some(keys) = keys {
+        keys.restore(&data)?;
     } else {
+        cluster_backup::commit_staged(&data)?;
         copy_alone(&data, &settings).await?;
     }
     fence::forget(&data)?;
@@ -97,6 +99,16 @@ pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
         settings.node_name
     ));
     Ok(())
+}
+
+/// `saved` is the time of the backup.
+fn ask(saved: Option<&str>) -> anyhow::Result<()> {
+    let lost = match saved {
+        Some(time) => format!("Everything written after {time} is lost."),
+        None => "Writes that have not reached this machine are lost.".to_owned(),
+    };
+    let others = "Other control plane machines have to be reset and to join again.";
+    confirm("recover", &format!("This machine becomes the whole control plane. {lost} {others}"))
 }
 
 /// Waits for the API, and for the trial of a backup's settings, which a restart would roll back.

@@ -19,8 +19,11 @@ use super::install::{self, DPKG, Installation};
 use super::{FAILURE, OWN, Versions, file, guard, package};
 use crate::cli::SecurityFlags;
 use crate::cli::kube::apiserver_args;
+use crate::machine::applied::Applied;
+use crate::machine::configuration::Configuration;
 use crate::machine::layout::remove_tree;
 use crate::machine::settings::Settings;
+use crate::machine::values;
 use crate::machine::{api, public, service};
 
 /// In the data directory: the installed program's path, while a previous one is kept.
@@ -204,10 +207,24 @@ impl Previous {
                 self.data.join(public::FILE).display()
             );
         }
+        self.check_files()?;
         let plane = Settings::load(&self.data).ok().flatten().and_then(|it| it.control_plane);
         let arguments = plane.map(|it| it.apiserver_args).unwrap_or_default();
         self.check_apiserver_args(&arguments).await?;
         self.check_admission(&arguments).await
+    }
+
+    /// Releases up to 0.4.0 do not start from cached copies.
+    fn check_files(&self) -> anyhow::Result<()> {
+        let saved = Configuration::load(&self.data).map(|it| it.values()).unwrap_or_default();
+        for name in Applied::load(&self.data).cached(&saved).keys() {
+            ensure!(
+                values::has_files(values::get(&saved, name)),
+                "the previous program needs the file of {name}, so nothing was changed: put it back, \
+                 or unset that setting"
+            );
+        }
+        Ok(())
     }
 
     /// Releases up to 0.3.0 take only the [`SecurityFlags`], and exit at any other.

@@ -19,6 +19,13 @@ pub(super) fn owner() -> Owner {
     Owner::new("machine")
 }
 
+/// Rotates the process's log, and exports its memory.
+pub(super) fn tend_process(data: &std::path::Path, stop: &Shutdown) {
+    let data = data.to_owned();
+    owner().spawn_until("log", stop, move || crate::machine::log_file::keep_small(data.clone()));
+    owner().spawn_until("allocator-metrics", stop, crate::machine::metrics::follow_allocator);
+}
+
 /// Warns if this binary's version does not fit those of the API servers.
 pub(super) fn check_skew(
     servers: Vec<SocketAddr>,

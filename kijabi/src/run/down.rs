@@ -2,11 +2,14 @@
 //!
 //! The store, the certificates and persistent volumes stay; `kijabi reset` removes those.
 
+use std::path::Path;
+
 use anyhow::Context as _;
 
 use crate::cli;
-use crate::machine::layout;
-use crate::machine::pid::stop_running;
+use crate::cluster::survey::Survey;
+use crate::machine::settings::Settings;
+use crate::machine::{layout, pid};
 use crate::process::say;
 
 /// Stops the cluster if it runs, and removes what it created outside its data directory.
@@ -16,11 +19,30 @@ pub(crate) async fn down(args: cli::Down) -> anyhow::Result<()> {
         say(format_args!("nothing to remove: {} is not a Kijabi data directory", data.display()));
         return Ok(());
     }
-    stop_running(data).await?;
+    let was_running = pid::running(data).is_some();
+    pid::stop_running(data).await?;
+    if was_running {
+        warn_of_lost_quorum(data).await;
+    }
     crate::machine::offline::release(data).await;
     let agent = data.join(layout::AGENT_DIR);
     if agent.exists() {
         kijabi_agent::teardown(&agent).await.context("cannot remove the node's pods")?;
     }
     Ok(())
+}
+
+/// Not a refusal, because this command also stops whole clusters. It looks after the stop, so that of
+/// two commands at once at least one notices.
+async fn warn_of_lost_quorum(data: &Path) {
+    let settings = Settings::load(data).ok().flatten();
+    let Some(settings) = settings.filter(|it| it.control_plane.is_some()) else { return };
+    let (up, all) = Survey::take(data, Some(&settings)).await.voters();
+    if all > 1 && up <= all / 2 {
+        say(format_args!(
+            "[WARNING] the store has no quorum now: {up} of {all} members run. The API is down until \
+             {} do",
+            all / 2 + 1
+        ));
+    }
 }

@@ -21,7 +21,9 @@ use super::assembly::Assembly;
 use super::balancer::{self, Balancer};
 use super::clients::{self, ControlPlaneClients};
 use super::reconfigure::{self, Follower};
-use super::{chores, cloned_node, failover, fence, floating, keys, moved, restored, up};
+use super::{
+    chores, cloned_node, failover, fence, floating, keys, moved, restored, startup, turn, up,
+};
 use crate::backup::cluster::shared::Backups;
 use crate::cli;
 use crate::cli::machine as flags;
@@ -85,6 +87,7 @@ pub(crate) async fn run(args: flags::Run, shutdown: Shutdown) -> anyhow::Result<
 /// Runs the roles until `leave`, or until new settings are to be tried.
 async fn serve(data: PathBuf, mut settings: Settings, leave: Shutdown) -> anyhow::Result<()> {
     logging::copy_for_kubectl(&data.join(layout::AGENT_DIR));
+    chores::tend_process(&data, &leave);
     let local = Arc::new(balancer::listen(settings.local_api_port).await?);
     let note = |error: &anyhow::Error| {
         // The log has it, too.
@@ -100,12 +103,13 @@ async fn serve(data: PathBuf, mut settings: Settings, leave: Shutdown) -> anyhow
     let ended = loop {
         let prepared = async {
             address::settle(&data, &mut settings).await?;
-            public::close(&data, &settings).await
+            let usable = startup::settings(&data, &settings)?;
+            anyhow::Ok((public::close(&data, &settings).await?, usable))
         };
-        let closed = tokio::select! {
+        let (closed, usable) = tokio::select! {
             () = leave.wait() => break Ok(()),
             prepared = prepared => match prepared {
-                Ok(closed) => closed,
+                Ok(prepared) => prepared,
                 Err(error) => {
                     watchdog.dismiss();
                     break Err(error);
@@ -113,12 +117,12 @@ async fn serve(data: PathBuf, mut settings: Settings, leave: Shutdown) -> anyhow
             },
         };
         let term = leave.child();
-        let plane = settings.control_plane.as_ref();
+        let plane = usable.control_plane.as_ref();
         // The store and the API server serve other machines, too: no role here may stop them.
         let on_error = if plane.is_some() { OnError::Restart } else { OnError::Return };
         let ended = Assembly::run(on_error, &term, async |roles| match plane {
-            Some(plane) => control_plane(&settings, plane, &data, &lasting, roles).await,
-            None => worker(&settings, &data, &lasting, roles).await,
+            Some(plane) => control_plane(&usable, plane, &data, &lasting, roles).await,
+            None => worker(&usable, &data, &lasting, roles).await,
         });
         let ended = tokio::select! {
             ended = ended => ended,
@@ -246,7 +250,7 @@ async fn with_api(
     let via = (balancer, servers);
     let admin = start_control_plane_clients(settings, data, &pki, via, lasting, roles).await?;
     tokio::select! {
-        () = expiry::due(data) => Ok(()),
+        () = turn::for_renewal(data, settings) => Ok(()),
         () = address::changed(data, settings) => Ok(()),
         never = moved::notify_workers(data, &admin, own) => match never {},
         () = Follower::new(data, settings).follow() => Ok(()),
@@ -280,7 +284,7 @@ async fn start_control_plane_clients(
         paces: paces.clone(),
         cluster_cidr: settings.cluster.pod_network_cidr.clone(),
         cluster_domain: &settings.cluster.service_dns_domain,
-        node_monitor_grace_period: grace_period(settings)?,
+        node_monitor_grace_period: startup::grace_period(settings)?,
         metrics_address: Some(settings.node_ip),
         ingress_address: settings.node_ip,
         ingress_ports: settings.disable.ingress_ports(settings.plane()?.ingress_ports),
@@ -324,13 +328,6 @@ async fn start_control_plane_clients(
     chores::follow_certificates(data, stop);
     start_agent(settings, data, node, &files, lasting, roles)?;
     Ok(admin)
-}
-
-fn grace_period(settings: &Settings) -> anyhow::Result<Duration> {
-    let Some(text) = &settings.cluster.node_monitor_grace_period else {
-        return Ok(kijabi_controllers::NODE_MONITOR_GRACE_PERIOD);
-    };
-    cli::duration(text).map_err(|why| anyhow::anyhow!("node-monitor-grace-period: {why}"))
 }
 
 /// The node agent alone.

@@ -20,5 +20,7 @@ mod restored;
 mod retired;
 mod round_trips;
 pub(crate) mod serving;
+pub(crate) mod startup;
+pub(crate) mod turn;
 pub(crate) mod up;
 pub(crate) mod validate;

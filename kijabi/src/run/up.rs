@@ -49,6 +49,7 @@ pub(crate) async fn up(args: cli::Up, shutdown: Shutdown) -> anyhow::Result<()> 
         let store = store_config(&args, &data, &node_name);
         let member = roles.start_store(store, Options::default()).await?;
         claim = Some(pid::claim(&data)?);
+        super::chores::tend_process(&data, roles.stopping());
         let config = apiserver_config(&args, &data)?;
         let api =
             roles.start_api(config, args.api.service_ranges()?, args.emulated_version).await?;

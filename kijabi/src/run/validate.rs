@@ -41,8 +41,18 @@ pub(crate) fn changed(now: Configuration, edits: &Values) -> anyhow::Result<Conf
     Ok(new)
 }
 
-/// Lets an API server read the files and plugins that its arguments name, in a scratch directory.
+/// Like [`api_server_starts`], and names the arguments that have no effect.
 pub(crate) fn api_server(of: &Configuration) -> anyhow::Result<()> {
+    if let Some(plane) = &of.settings.control_plane {
+        for warning in apiserver_args::parse(&plane.apiserver_args)?.1 {
+            crate::process::say(format_args!("[WARNING] {warning}"));
+        }
+    }
+    api_server_starts(of)
+}
+
+/// Lets an API server read the files and plugins that its arguments name, in a scratch directory.
+pub(super) fn api_server_starts(of: &Configuration) -> anyhow::Result<()> {
     let plane = of.settings.control_plane.as_ref().filter(|it| !it.apiserver_args.is_empty());
     let Some(mut arguments) = plane.map(|it| it.apiserver_args.clone()) else { return Ok(()) };
     let directory = tempfile::tempdir().context("cannot create a temporary directory")?;
@@ -54,10 +64,7 @@ pub(crate) fn api_server(of: &Configuration) -> anyhow::Result<()> {
             *argument = argument.replace(&*path.to_string_lossy(), &copy.to_string_lossy());
         }
     }
-    let (given, warnings) = apiserver_args::parse(&arguments)?;
-    for warning in warnings {
-        crate::process::say(format_args!("[WARNING] {warning}"));
-    }
+    let (given, _) = apiserver_args::parse(&arguments)?;
     let mut config = kijabi_apiserver::Config {
         listen: (Ipv4Addr::UNSPECIFIED, 0).into(),
         advertise_address: Some(of.settings.node_ip),

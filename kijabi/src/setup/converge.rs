@@ -9,21 +9,23 @@ use kijabi_common::clock;
 use kube::Api;
 use tokio::time::sleep;
 
-use super::{from_flags, preflight};
+use super::{from_flags, preflight, prune};
 use crate::cli::machine::Machine;
 use crate::cluster::report;
-use crate::cluster::rollout::{Rollout, Slot, TURN_TIMEOUT};
+use crate::cluster::rollout::{Slot, TURN_TIMEOUT};
 use crate::cluster::survey::Survey;
 use crate::cluster::voters::{self, Effect};
-use crate::machine::api::{self, CLUSTER_POLL, CLUSTER_TIMEOUT};
+use crate::machine::api::{self, CLUSTER_POLL};
 use crate::machine::applied::Applied;
 use crate::machine::configuration::Configuration;
 use crate::machine::table;
 use crate::machine::values::{self, Values, show};
-use crate::machine::{pid, service, store_args, trial};
+use crate::machine::{layout, pid, service, store_args, trial};
 use crate::process::say;
 use crate::program::previous::Previous;
-use crate::run::{reconfigure, validate};
+use crate::run::startup::{self, Start};
+use crate::run::turn::{self, when_idle};
+use crate::run::validate;
 
 /// A process that has not begun a trial by then is of an earlier release, or hangs.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(45);
@@ -46,13 +48,29 @@ pub(super) enum Reach {
     Cluster,
 }
 
-/// For a repeated `init` or `join`. Settings without a flag are kept and reported.
+/// For a repeated `init` or `join`. Settings without a flag are reported, and kept unless `--prune`
+/// covers them.
 pub(super) async fn repeat(
     flags: &Machine,
     now: &Configuration,
-    edits: Values,
+    given: Values,
     reach: Reach,
 ) -> anyhow::Result<()> {
+    let (data, dry_run, detached) = (&*now.data, flags.dry_run, flags.detached);
+    let request = |edits: Values| Request { data, edits, reach, dry_run, detached };
+    let (mut edits, is_init) = (given.clone(), reach != Reach::Machine);
+    let prunes = flags.prune && (!now.is_master() || data.join(layout::ADMIN_KUBECONFIG).exists());
+    if prunes && now.is_master() && !pid::is_up(data) && !dry_run {
+        // Only the store knows what to prune, and the machine may need the new flags to start.
+        if !Applied::load(data).unmet(&given, &now.values()).is_empty() {
+            request(given.clone()).run().await?;
+        }
+        request(Values::new()).wait_for_trial().await?;
+        api::wait_for_api(data).await?;
+    }
+    if prunes {
+        edits.extend(prune::edits(now, &given, is_init).await?);
+    }
     let cluster = Applied::load(&now.data).document.unwrap_or_default().values;
     let mut rest = now.values();
     rest.retain(|name, value| {
@@ -64,9 +82,11 @@ pub(super) async fn repeat(
         let names = from_flags::names(rest.keys());
         say(format_args!("[settings] not given, and kept until `kijabi settings unset`: {names}"));
     }
-    Request { data: &now.data, edits, reach, dry_run: flags.dry_run, detached: flags.detached }
-        .run()
-        .await
+    request(edits).run().await?;
+    if prunes && !dry_run {
+        prune::forget_all_but(data, &given, is_init).await?;
+    }
+    Ok(())
 }
 
 impl Request<'_> {
@@ -83,7 +103,7 @@ impl Request<'_> {
         if !own.is_empty() {
             let checked = check(&now, &own).await;
             if checked.is_err() && !self.dry_run {
-                keep_working_files(&now, &own)?;
+                keep_working_files(&now)?;
             }
             checked?;
         }
@@ -133,18 +153,8 @@ impl Request<'_> {
     async fn change_machine(&self, edits: &Values, is_up: bool) -> anyhow::Result<()> {
         let (data, now) = (self.data, Configuration::load(self.data)?);
         let (settings, name) = (&now.settings, &now.settings.node_name);
-        // The machine ends its turn by itself, once the lock is free and no trial is left.
         let held = if is_up && now.is_master() {
-            when_idle(data, async |slot, rollout| {
-                let held = trial::lock(data)?;
-                reconfigure::may_restart(data, settings).await?;
-                if let Some(mut rollout) = rollout {
-                    rollout.queue.push(name.clone());
-                    slot.write(&mut rollout).await?;
-                }
-                Ok(held)
-            })
-            .await?
+            turn::take(data, settings, "settings").await?
         } else {
             trial::lock(data)?
         };
@@ -155,6 +165,13 @@ impl Request<'_> {
             return Ok(());
         }
         say(format_args!("[settings] {name} restarts; its pods keep running"));
+        if !is_up && now.is_master() && startup::check(data).is_err() {
+            // A trial needs a quorum, and would go back to settings that do not work.
+            now.changed(&edits)?.save()?;
+            drop(held);
+            self.wait_for_trial().await?;
+            return api::wait_for_api(data).await.map(drop);
+        }
         trial::order(&now, edits, None)?;
         self.wait_for_trial().await?;
         let failure = Applied::load(data).failure;
@@ -192,7 +209,7 @@ impl Request<'_> {
 /// Fails if the edits change an immutable setting.
 pub(super) fn check_fixed(now: &Configuration, edits: &Values) -> anyhow::Result<()> {
     let mut saved = now.values();
-    if !saved.contains_key(&format!("{}-automatic-reload", table::ENCRYPTION)) {
+    if !saved.contains_key(table::ENCRYPTION_RELOAD) {
         // Its file may have been edited since the start.
         let started = Applied::load(&now.data).started_with.into_iter().flatten();
         saved.extend(started.filter(|it| it.0 == table::ENCRYPTION));
@@ -206,19 +223,13 @@ pub(super) fn check_fixed(now: &Configuration, edits: &Values) -> anyhow::Result
 }
 
 /// A refused file may have replaced the one in use. The next start then gets a copy of the old one.
-fn keep_working_files(now: &Configuration, refused: &Values) -> anyhow::Result<()> {
-    let mut working = Applied::load(&now.data).working(&now.values());
-    working.retain(|name, _| refused.contains_key(name));
-    let kept = now.clone().changed(&working)?;
-    if validate::api_server(now).is_ok() {
-        return Ok(());
-    }
-    if kept.copies.is_empty() || validate::api_server(&kept).is_err() {
+fn keep_working_files(now: &Configuration) -> anyhow::Result<()> {
+    if startup::check(&now.data).is_err() {
         say(format_args!("[WARNING] this machine would not start with its files as they are now"));
         return Ok(());
     }
-    let _held = trial::lock(&now.data)?;
-    kept.save()?;
+    let kept = Start::of(now, &Values::new())?.configuration;
+    kept.save_copies()?;
     for path in kept.copies.keys() {
         say(format_args!(
             "[settings] the file that this machine runs with is kept as {}",
@@ -230,7 +241,7 @@ fn keep_working_files(now: &Configuration, refused: &Values) -> anyhow::Result<(
 
 async fn check(now: &Configuration, edits: &Values) -> anyhow::Result<()> {
     let mut new = validate::changed(now.clone(), edits)?;
-    validate::api_server(&new)?;
+    validate::api_server(&Start::of(&new, edits)?.configuration)?;
     check_ports(&new, edits)?;
     let Some(plane) = &new.settings.control_plane else { return Ok(()) };
     if edits.contains_key("etcd-arg:quota-backend-bytes")
@@ -279,7 +290,7 @@ fn print(whose: &str, edits: &Values, before: &Values) {
 /// Prints what would change, and returns the machines that get a turn; none if nothing would.
 async fn plan(now: &Configuration, edits: &Values) -> anyhow::Result<Vec<String>> {
     let (data, own) = (&now.data, &now.settings.node_name);
-    let (cluster, machines, survey) = when_idle(data, async |slot, rollout| {
+    let (cluster, machines, survey) = when_idle(data, "settings", async |slot, rollout| {
         let survey = Survey::take(data, Some(&now.settings)).await;
         let (nodes, mut machines) = (Api::<Node>::all(api::client(data).await?), Vec::new());
         for member in survey.members.iter().filter(|it| it.status.is_some() && !it.is_learner) {
@@ -316,42 +327,8 @@ async fn plan(now: &Configuration, edits: &Values) -> anyhow::Result<Vec<String>
     Ok(queue)
 }
 
-/// Tries `act` whenever no rollout is in progress. Other machines' turns do not count against the
-/// timeout.
-async fn when_idle<T>(
-    data: &Path,
-    act: impl AsyncFn(&mut Slot, Option<Rollout>) -> anyhow::Result<T>,
-) -> anyhow::Result<T> {
-    let (mut seen, mut deadline) = (0, clock::now() + CLUSTER_TIMEOUT);
-    loop {
-        let attempt = async {
-            let mut slot = Slot::open(data).await?;
-            let rollout = slot.read().await?;
-            let busy = rollout.as_ref().and_then(|it| it.queue.first());
-            if std::mem::replace(&mut seen, slot.revision) != slot.revision {
-                deadline = clock::now() + CLUSTER_TIMEOUT;
-                if let Some(name) = busy {
-                    say(format_args!("[settings] waiting for {name}"));
-                    deadline += TURN_TIMEOUT;
-                }
-            }
-            ensure!(busy.is_none(), "another change is under way");
-            act(&mut slot, rollout).await
-        };
-        match attempt.await {
-            Err(error) if error.root_cause().to_string().contains("database space exceeded") => {
-                bail!(
-                    "the store is full, and cannot record a change: raise quota-backend-bytes under store-args in machine.yaml and restart, one machine at a time"
-                )
-            }
-            Err(_) if clock::now() < deadline => sleep(CLUSTER_POLL).await,
-            outcome => return outcome,
-        }
-    }
-}
-
 async fn change_cluster(data: &Path, edits: &Values, queue: &[String]) -> anyhow::Result<()> {
-    let version = when_idle(data, async |slot, rollout| {
+    let version = when_idle(data, "settings", async |slot, rollout| {
         let mut rollout = rollout.context("the store has no settings yet")?;
         rollout.next = Some(rollout.settings.clone().changed(edits));
         rollout.queue = queue.to_vec();
@@ -359,7 +336,8 @@ async fn change_cluster(data: &Path, edits: &Values, queue: &[String]) -> anyhow
         Ok(rollout.wanted().version)
     })
     .await?;
-    let ended = when_idle(data, async |_, rollout| rollout.context("they are gone")).await;
+    let ended =
+        when_idle(data, "settings", async |_, rollout| rollout.context("they are gone")).await;
     let ended = ended.context("the outcome is unknown; see `kijabi settings`")?;
     ensure!(
         ended.settings.versions.values().any(|it| *it == version),

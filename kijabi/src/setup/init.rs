@@ -14,7 +14,7 @@ use kube::{Api, Client};
 
 use super::converge::{self, Reach};
 use super::preflight::{self, Plan};
-use super::{addons, components, from_flags};
+use super::{addons, components, from_flags, prune};
 use crate::backup::cluster as cluster_backup;
 use crate::backup::cluster::original;
 use crate::cli::machine as flags;
@@ -35,7 +35,7 @@ use crate::run::failover;
 /// Makes this machine the first one of a new cluster.
 pub(crate) async fn init(mut args: flags::Init) -> anyhow::Result<()> {
     takeover::settings::carry_into_init(&mut args)?;
-    args.machine.components.resolve()?;
+    args.machine.resolve()?;
     let machine = &args.machine;
     let given = args.token.as_deref().map(str::parse::<BootstrapToken>).transpose()?;
     let token = given.unwrap_or_else(bootstrap_token::random);
@@ -54,6 +54,10 @@ pub(crate) async fn init(mut args: flags::Init) -> anyhow::Result<()> {
     if is_new {
         let stored = async || Applied::load(&data).document.context("it has no settings");
         until("the store", &data, stored).await?;
+    }
+    // The flags of a migration include the old cluster's settings.
+    if args.from_k3s.is_none() && args.from_kubeadm.is_none() {
+        prune::remember(machine, Some(&args)).await?;
     }
     populate(&args, &client, &data, &settings, is_new).await?;
     takeover::compare(&args, &client, &data).await;
@@ -255,7 +259,8 @@ async fn prepare(args: &flags::Init, data: &Path) -> anyhow::Result<Settings> {
     check_others(args, &all, backup).await?;
     match (backup, old) {
         (Some(backup), _) => {
-            cluster_backup::restore(backup, data, &all.settings, wants_copy(args))?;
+            let ignored = &args.machine.ignore_preflight_errors;
+            cluster_backup::restore::on_new_machine(backup, &all, ignored).await?;
         }
         (None, Some(old)) => old.take_over(data, &all.settings)?,
         (None, None) => cluster_backup::reject_leftovers(data)?,

@@ -22,7 +22,7 @@ use super::converge::{self, Reach};
 use super::init::{self, start_and_wait};
 use super::preflight::{self, Plan};
 use super::store_member::join_store;
-use super::{components, from_flags};
+use super::{components, from_flags, prune};
 use crate::backup::cluster::setting as backup_setting;
 use crate::cli::machine as flags;
 use crate::cluster::discovery::{self, Trust, bootstrap_client};
@@ -44,7 +44,7 @@ const NO_SERVERS: &str = "the service default/kubernetes has no endpoints";
 /// Makes this machine a part of the cluster at `args.server`.
 pub(crate) async fn join(mut args: flags::Join) -> anyhow::Result<()> {
     crate::migrate::settings::carry_into_join(&mut args)?;
-    args.machine.components.resolve()?;
+    args.machine.resolve()?;
     let machine = &args.machine;
     let data = &machine.data.data_dir;
     let is_new = Settings::load(data)?.is_none();
@@ -83,6 +83,9 @@ pub(crate) async fn join(mut args: flags::Join) -> anyhow::Result<()> {
         let nodes: Api<Node> = Api::all(NodeIdentity::new(&data).client(server)?);
         init::wait_for_node(&nodes, &data, &settings, since).await?;
         connectivity::check_tunnel(&nodes, &settings).await;
+    }
+    if !args.from_k3s && !args.from_kubeadm {
+        prune::remember(machine, None).await?;
     }
     say(format_args!("[join] {} is part of the cluster", settings.node_name));
     Ok(())

@@ -11,6 +11,7 @@ pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod preflight;
 mod preflight_network;
+mod prune;
 pub(crate) mod reset;
 mod settings;
 mod store_member;

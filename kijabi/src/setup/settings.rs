@@ -66,7 +66,7 @@ async fn set(mut args: Init) -> anyhow::Result<()> {
     for flag in args.machine.given.iter().filter(|it| !OF_COMMAND.contains(&it.as_str())) {
         ensure!(table::find(flag).is_ok(), "--{flag} is only for `kijabi init`");
     }
-    args.machine.components.resolve()?;
+    args.machine.resolve()?;
     let now = Configuration::load(&args.machine.data.data_dir)?;
     let mut edits = from_flags::edits(&args.machine, Some(&args), &now).await?;
     // Each machine gets a copy, so that a file that was made for this command may be deleted.
@@ -142,7 +142,11 @@ async fn print(data: &Path, output: Output) -> anyhow::Result<()> {
 }
 
 fn lines(now: &Configuration, applied: &Applied, cluster: Option<&Values>) -> Vec<Line> {
-    let (saved, defaults) = (now.values(), Configuration::defaults());
+    let (mut saved, defaults) = (now.values(), Configuration::defaults());
+    // A missing file changes nothing, because its cached copy stands in.
+    let mut missing = applied.cached(&saved);
+    missing.retain(|name, _| !values::has_files(values::get(&saved, name)));
+    saved.extend(missing);
     let mut in_force = applied.started_with.clone().unwrap_or_else(|| saved.clone());
     // A machine follows its address without a new process.
     in_force.insert("node-ip".into(), json!(now.settings.node_ip));

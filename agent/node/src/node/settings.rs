@@ -118,7 +118,7 @@ impl Settings {
     }
 
     /// The same with `base` for the fields that the file lacks.
-    pub(crate) fn load_over(
+    pub fn load_over(
         base: &Map<String, Value>,
         file: Option<&Path>,
         data: &Path,

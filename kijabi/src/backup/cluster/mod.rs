@@ -11,7 +11,9 @@ pub(crate) mod legacy;
 mod listing;
 pub(crate) mod node_marks;
 pub(crate) mod original;
+mod readable;
 pub(crate) mod record;
+pub(crate) mod restore;
 mod schedule;
 pub(crate) mod setting;
 pub(crate) mod shared;
@@ -41,7 +43,7 @@ use crate::cluster::key_sync;
 use crate::cluster::store::Client as StoreClient;
 use crate::machine::backup_location::{Location, SCHEME, Variables};
 use crate::machine::settings::Settings;
-use crate::machine::{components, encryption, layout, lock, sealed, table};
+use crate::machine::{components, layout, lock, sealed, table};
 use crate::process::say;
 
 pub(crate) use archive::{Description, describe, is_backup, verify};
@@ -53,6 +55,8 @@ pub(crate) use staging::{commit_staged, reject_leftovers, replace_store, staged}
 const CONNECT_SECONDS: u64 = 10;
 const LOCK: &str = "backup.lock";
 const SNAPSHOT: &str = "backup.snapshot";
+/// A backup's snapshot in the staging directory. Its history stays beside it.
+const UNPACKED: &str = "snapshot";
 /// Temporary files for transfers to and from a bucket.
 const UPLOAD: &str = "backup.upload";
 const JOURNAL: &str = "backup.multipart";
@@ -247,33 +251,11 @@ pub(crate) async fn fetch(from: Option<&Location>, data: &Path) -> anyhow::Resul
     }
 }
 
-/// Restores the keys and stages the store of the backup `from`. Call [`commit_staged`] once the
-/// settings are saved.
-///
-/// A copy that will run beside the original gets none of its CAs, so that neither trusts the other.
-pub(crate) fn restore(
-    from: &Path,
-    data: &Path,
-    settings: &Settings,
-    is_copy: bool,
-) -> anyhow::Result<()> {
-    let pki = data.join(layout::PKI_DIR);
-    staged(data, |staging| {
-        let files = restore_in(staging, from, data, Some(settings))?;
-        if !is_copy {
-            return sealed::write_files(&pki, &files);
-        }
-        say(format_args!(
-            "[restore] this copy gets new CAs: the original's nodes and kubeconfigs do not work with it"
-        ));
-        let kept = ["sa.key", "sa.pub", encryption::FILE].map(|name| files.get_key_value(name));
-        kept.into_iter().flatten().try_for_each(|(name, text)| sealed::write_file(&pki, name, text))
-    })
-}
-
 /// Restores a backup into an empty scratch directory.
 pub(crate) fn restore_for_drill(from: &Path, data: &Path) -> anyhow::Result<()> {
-    sealed::write_files(&data.join(layout::PKI_DIR), &restore_in(data, from, data, None)?)
+    let files = restore_in(data, from, None)?;
+    history::restore(&data.join(UNPACKED), data)?;
+    sealed::write_files(&data.join(layout::PKI_DIR), &files)
 }
 
 /// Verifies that a backup is intact and belongs to this cluster, and returns its creation time.
@@ -292,27 +274,6 @@ pub(crate) fn check_own(backup: &Path, data: &Path) -> anyhow::Result<String> {
     Ok(contents.description.time)
 }
 
-/// Builds a store from a backup of this machine's cluster, and restores the keys that are lost.
-/// [`replace_store`] finishes it.
-pub(crate) fn restore_own(from: &Path, data: &Path, settings: &Settings) -> anyhow::Result<()> {
-    let pki = data.join(layout::PKI_DIR);
-    staging::beside(data, |staging| {
-        let mut files = restore_in(staging, from, data, Some(settings))?;
-        for (name, text) in &mut files {
-            // It may be newer, such as an encryption configuration with one more key.
-            if let Some(found) = std::fs::read(pki.join(name)).ok().filter(|it| !it.is_empty()) {
-                let is_keys = name == encryption::FILE;
-                let merged = is_keys.then(|| encryption::with_keys_of(&found, text)).flatten();
-                if let Some(merged) = &merged {
-                    kijabi_pki::write_private(&pki.join(name), merged)?;
-                }
-                *text = merged.unwrap_or(found);
-            }
-        }
-        sealed::write_files(&pki, &files)
-    })
-}
-
 /// Builds a store from the one that runs on this machine. [`replace_store`] finishes it.
 pub(crate) async fn copy_store(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     let (snapshot, status) = save_store(data).await?;
@@ -329,10 +290,9 @@ pub(crate) async fn copy_store(data: &Path, settings: &Settings) -> anyhow::Resu
 fn restore_in(
     staging: &Path,
     from: &Path,
-    data: &Path,
     settings: Option<&Settings>,
 ) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
-    let snapshot = staging.join("snapshot");
+    let snapshot = staging.join(UNPACKED);
     let contents = archive::unpack(from, &snapshot)?;
     let import = Import { path: snapshot.clone(), wal_dir: None, check: HashCheck::Required };
     // The old cluster may have taken writes after the backup.
@@ -341,7 +301,6 @@ fn restore_in(
         None => make_member(staging, &import.open()?, ("default", "http://localhost:2380"), true)?,
     };
     std::fs::remove_file(&snapshot).context("the unpacked snapshot cannot be removed")?;
-    history::restore(&snapshot, data)?;
     let files = contents.files.into_iter();
     let files = files.filter_map(|(name, bytes)| Some((name.strip_prefix("pki/")?.into(), bytes)));
     let Description { node_name, time, .. } = contents.description;

@@ -13,15 +13,15 @@ const MEMBER: &str = "member";
 /// The store that the last recovery has replaced.
 const REPLACED: &str = "member.replaced";
 
-fn staging(data: &Path) -> PathBuf {
+pub(super) fn staging(data: &Path) -> PathBuf {
     data.join(layout::STORE_DIR).join("restore.new")
 }
 
 /// Runs `make` with an empty directory for the store of a machine that has none.
-pub(crate) fn staged(
+pub(crate) fn staged<T>(
     data: &Path,
-    make: impl FnOnce(&Path) -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
+    make: impl FnOnce(&Path) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let store = data.join(layout::STORE_DIR);
     ensure!(
         !store.join(MEMBER).exists(),
@@ -32,10 +32,10 @@ pub(crate) fn staged(
 }
 
 /// Like `staged`, but a store may already exist.
-pub(super) fn beside(
+pub(super) fn beside<T>(
     data: &Path,
-    make: impl FnOnce(&Path) -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
+    make: impl FnOnce(&Path) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let staging = staging(data);
     // Left over from an interrupted run.
     let _ = kijabi_files::remove_tree(&staging);
@@ -49,7 +49,7 @@ pub(super) fn beside(
 }
 
 /// Removes what was built. If that fails, the next run does it.
-fn discard(data: &Path) {
+pub(super) fn discard(data: &Path) {
     let _ = kijabi_files::remove_tree(&staging(data));
     let _ = std::fs::remove_dir(data.join(layout::STORE_DIR));
 }

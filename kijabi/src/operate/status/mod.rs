@@ -242,6 +242,7 @@ impl Report {
             found.extend(problems_of_addons(data, found.is_empty()).await);
         }
         if let Some(settings) = settings {
+            found.extend(problems::of_next_start(&report, data));
             report.ask_machines(data, settings, &nodes, &mut found).await;
             transitions::add_split(&report, &split.unwrap_or_default(), &mut found);
             found.extend(transitions::of_worker(&report, data, settings).await);

@@ -1,6 +1,7 @@
 //! Derives problems and remedies from a status report.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
@@ -14,6 +15,7 @@ use super::{NodeState, Report};
 use crate::cluster::survey::{Member, Survey};
 use crate::machine::expiry;
 use crate::machine::settings::Settings;
+use crate::run::startup;
 
 /// Log entries that a member may be behind. The members are not asked at the same instant.
 const LAG_MAX: u64 = 5_000;
@@ -86,6 +88,27 @@ pub(super) fn find(
     found.extend(below_level(report).map(|(address, problem)| at(address, problem)));
     found.extend(of_nodes(report, settings));
     found
+}
+
+/// What would keep this machine from starting again, or from using an edited file.
+pub(super) fn of_next_start(report: &Report, data: &Path) -> Vec<Problem> {
+    if report.machine.last_error.is_some() {
+        return Vec::new();
+    }
+    let problem = |what: &str, why: anyhow::Error| {
+        // Later lines may quote the file.
+        let why = format!("{why:#}");
+        let message = format!("{what}: {}", why.lines().next().unwrap_or_default());
+        report.own(Kind::Settings, message, "correct it")
+    };
+    let warning = |why| Problem {
+        severity: Warning,
+        ..problem("an edited file is refused, so this machine starts with its cached copy", why)
+    };
+    match startup::check(data) {
+        Ok(refusals) => refusals.into_iter().map(warning).collect(),
+        Err(why) => vec![problem("this machine would not start again", why)],
+    }
 }
 
 /// API servers that are too old for the cluster's data. One of 0.2.0 does not notice that itself.

@@ -95,7 +95,7 @@ fn resource_of(key: &str) -> Option<(&str, &str)> {
 
 impl Encryption {
     /// Reads the configuration.
-    pub(crate) fn read(path: &Path) -> Result<Arc<Self>, BadConfiguration> {
+    pub fn read(path: &Path) -> Result<Arc<Self>, BadConfiguration> {
         let rules = RwLock::new(Arc::new(rules(path)?));
         Ok(Arc::new(Self { path: path.to_owned(), rules }))
     }
@@ -173,6 +173,19 @@ impl Encryption {
                 return Ok(());
             }
         }
+    }
+
+    /// Whether the object that is stored as `value` can be decrypted. True for a key of no object.
+    pub async fn can_read(&self, key: &Bytes, value: &Bytes) -> bool {
+        if std::str::from_utf8(key).ok().and_then(resource_of).is_none() {
+            return true;
+        }
+        // With AES-CBC, a wrong key can yield a valid padding.
+        let is_object = |text: &[u8]| text.starts_with(b"{") || text.starts_with(b"k8s\0");
+        self.fetch_seeds(vec![(key.clone(), value.clone())]).await.is_ok()
+            && self
+                .open(key, value)
+                .is_some_and(|it| !value.starts_with(PREFIX) || is_object(&it.value))
     }
 
     pub(crate) fn has_plugins(&self) -> bool {
