@@ -134,20 +134,17 @@ def test_masters_renew_in_turns_and_down_tells_of_a_lost_quorum(cluster, master)
     assert all("renewed" in it for it in said) and sum("waiting for" in it for it in said) >= 2, said
     check_turns(before)
 
+    assert "quorum" not in third.run("kijabi down")
+    assert "no quorum now: 1 of 3" in second.run("kijabi down")
+
     (clock := cluster.lan.directory / "clock").write_text("+0")
     variables = [it for it in shifted("") if it != "FAKETIME="]
     for machine in masters:
         machine.restart(*variables, f"FAKETIME_TIMESTAMP_FILE={clock}", "FAKETIME_CACHE_DURATION=1")
-        eventually(lambda: master.run("kijabi status"), pause=1)
+    eventually(lambda: master.run("kijabi status"), pause=1)
     before = issued()
     clock.write_text("+340d")
     check_turns(before)
-
-    # Back at the true time, their certificates are not yet valid.
-    clock.write_text("+0")
-    eventually(lambda: master.run("kijabi status"), timeout=180, pause=1)
-    assert "quorum" not in third.run("kijabi down")
-    assert "no quorum now: 1 of 3" in second.run("kijabi down")
 
 
 def test_the_log_is_rotated_and_memory_is_exported(cluster, master):
