@@ -3,8 +3,10 @@
 //! A decoded object is in *normal form*, as after a round trip through its Go type: it has `kind`,
 //! `apiVersion` and every field that Go always writes. Strategies rely on this.
 
+pub mod fold;
 mod in_place;
 pub mod json;
+pub(crate) mod outline;
 pub mod plain;
 pub mod protobuf;
 pub mod special;
@@ -336,5 +338,7 @@ pub fn normalized(object: Value, target: &'static Type) -> Value {
     typed::normal(object, target).map(|decoded| decoded.object).unwrap_or_default()
 }
 
+#[cfg(test)]
+mod testing;
 #[cfg(test)]
 mod tests;

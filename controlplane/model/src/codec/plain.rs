@@ -171,7 +171,7 @@ pub(crate) fn map_of(fields: impl ExactSizeIterator<Item = (String, Value)>) -> 
 
 /// The number of bytes before the first quote, backslash or control character.
 #[inline]
-fn literal_bytes(bytes: &[u8]) -> usize {
+pub(super) fn literal_bytes(bytes: &[u8]) -> usize {
     const ONES: u64 = u64::MAX / 255;
     // The high bit of the first byte below `limit` is set, and of none before it.
     let below = |word: u64, limit: u64| word.wrapping_sub(ONES * limit) & !word & (ONES << 7);
@@ -244,23 +244,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::codec::testing::values;
     use crate::codec::{json, untyped};
-
-    fn values() -> impl Strategy<Value = Value> {
-        let text = || "[a-c\"\\\\\n\u{1}\u{7f}é\u{1f600} ]{0,20}";
-        let leaf = prop_oneof![
-            Just(Value::Null),
-            any::<bool>().prop_map(Value::from),
-            any::<i64>().prop_map(Value::from),
-            text().prop_map(Value::from),
-        ];
-        leaf.prop_recursive(4, 40, 14, move |inner| {
-            prop_oneof![
-                proptest::collection::vec(inner.clone(), 0..4).prop_map(Value::from),
-                proptest::collection::vec((text(), inner), 0..14).prop_map(Value::from_iter),
-            ]
-        })
-    }
 
     fn is_read_as_by_the_full_parser(text: &[u8]) -> bool {
         read(text).is_none_or(|value| {

@@ -7,6 +7,8 @@ use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
 use super::set::Set;
+use crate::codec::outline::Outline;
+use crate::codec::plain;
 use crate::codec::special::{self, Precision};
 
 /// The most `Update` entries that an object keeps; older ones are merged.
@@ -30,7 +32,40 @@ pub(super) struct Entry {
     pub(super) time: Option<Timestamp>,
     pub(super) set: Set,
     /// The unparsed `fieldsV1`, used instead of `set`: most writes leave most entries unchanged.
+    /// A string is a folded one.
     pub(super) unread: Option<Value>,
+}
+
+impl Entry {
+    /// Whether `unread` has a path of one of the sets.
+    pub(super) fn unread_intersects(&self, sets: [&Set; 2]) -> bool {
+        match &self.unread {
+            Some(Value::String(text)) => Outline::new(text.as_bytes())
+                .is_some_and(|it| sets.iter().any(|set| set.intersects_encoded(it.root()))),
+            Some(fields) => sets.iter().any(|set| set.intersects_encoded(fields)),
+            None => false,
+        }
+    }
+
+    /// Parses `unread` into `set`.
+    pub(super) fn open(&mut self) {
+        self.set = match self.unread.take() {
+            Some(Value::String(text)) => Outline::new(text.as_bytes())
+                .map(|outline| Set::from_json(outline.root()))
+                .unwrap_or_default(),
+            Some(fields) => Set::from_json(&fields),
+            None => return,
+        };
+    }
+
+    /// Encodes `set` as a folded `unread`, unless there is one.
+    pub(super) fn fold(&mut self) {
+        if self.unread.is_none() {
+            let mut text = Vec::new();
+            plain::write(&mut text, &std::mem::take(&mut self.set).into_json());
+            self.unread = Some(String::from_utf8(text).expect("JSON is UTF-8").into());
+        }
+    }
 }
 
 /// Decodes the entries. Fails if one is malformed.
@@ -52,6 +87,19 @@ pub(super) fn unread(mut value: Value) -> Result<Vec<Entry>, String> {
     let items = value.as_array_mut().into_iter().flatten();
     let mut sets: Vec<Value> = items.map(|one| one["fieldsV1"].take()).collect();
     read_with(&value, |at, _| (Set::default(), Some(sets[at].take())))
+}
+
+/// Like [`unread`], for folded field sets. They are parsed if that cannot be deferred.
+pub(super) fn folded(value: Value) -> Result<Vec<Entry>, String> {
+    let has_fields = |one: &Value| one["fieldsV1"].as_str().is_some_and(|it| it.starts_with("{\""));
+    let may_stay = value
+        .as_array()
+        .is_some_and(|all| all.len() < UPDATE_MANAGERS_MAX && all.iter().all(has_fields));
+    let mut entries = unread(value)?;
+    if !may_stay {
+        entries.iter_mut().for_each(Entry::open);
+    }
+    Ok(entries)
 }
 
 fn read_with(

@@ -99,7 +99,6 @@ pub fn manager_of_agent(agent: &str) -> String {
 /// Records an update (or creation) in `object.metadata.managedFields`. `live` is the object before,
 /// for a creation the empty object of the kind in normal form.
 pub fn track_update(rules: Rules<'_>, live: &Value, object: &mut Value, write: &Write<'_>) {
-    let is_new = live["metadata"]["uid"].as_str().unwrap_or_default().is_empty();
     let stored = &live["metadata"]["managedFields"];
     let is_as_stored =
         entries::may_stay_unread(stored) && object["metadata"]["managedFields"] == *stored;
@@ -108,11 +107,33 @@ pub fn track_update(rules: Rules<'_>, live: &Value, object: &mut Value, write: &
     } else {
         live_or_new(live, object, !write.subresource.is_empty())
     };
+    track(rules, live, object, &mut entries, write);
+    objectmeta::set(object, "managedFields", entries::write(entries));
+}
+
+/// [`track_update`] for a write to a subresource, when the field sets of `live` are
+/// [folded](crate::codec::fold::Fold::FIELD_SETS). Those of `object` are replaced by folded ones.
+pub fn track_folded_update(rules: Rules<'_>, live: &Value, object: &mut Value, write: &Write<'_>) {
+    let stored = live["metadata"]["managedFields"].clone();
+    let mut entries = entries::folded(stored).unwrap_or_default();
+    track(rules, live, object, &mut entries, write);
+    entries.iter_mut().for_each(Entry::fold);
+    objectmeta::set(object, "managedFields", entries::write(entries));
+}
+
+/// A stored object without entries is not tracked.
+fn track(
+    rules: Rules<'_>,
+    live: &Value,
+    object: &mut Value,
+    entries: &mut Vec<Entry>,
+    write: &Write<'_>,
+) {
+    let is_new = live["metadata"]["uid"].as_str().unwrap_or_default().is_empty();
     objectmeta::set(object, "managedFields", Value::Null);
     if !entries.is_empty() || is_new {
-        record(rules, live, object, &mut entries, write);
+        record(rules, live, object, entries, write);
     }
-    objectmeta::set(object, "managedFields", entries::write(entries));
 }
 
 /// The entries to start from: the client's, if permitted and well-formed, or else the live ones.
@@ -145,13 +166,8 @@ fn record(
     set.extend(changes.modified);
     let manager = write.manager(false);
     for entry in entries.iter_mut() {
-        let is_touched = |fields: &mut Value| {
-            entry.manager == manager
-                || set.intersects_encoded(fields)
-                || changes.removed.intersects_encoded(fields)
-        };
-        if let Some(fields) = entry.unread.take_if(is_touched) {
-            entry.set = Set::from_json(&fields);
+        if entry.manager == manager || entry.unread_intersects([&set, &changes.removed]) {
+            entry.open();
         }
         entry.set.subtract(&set);
         entry.set.subtract(&changes.removed);

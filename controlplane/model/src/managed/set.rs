@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
+use crate::codec::outline::Json;
 use crate::codec::plain;
 
 /// A path element as `fieldsV1` writes it: `f:name`, `k:{"name":"c"}`, `v:"x"` or `i:0`.
@@ -60,9 +61,9 @@ impl Set {
     }
 
     /// Whether the set intersects an encoded `fieldsV1`.
-    pub(super) fn intersects_encoded(&self, fields: &Value) -> bool {
-        self.entries.iter().any(|(step, mine)| {
-            fields.get(step).is_some_and(|below| {
+    pub(super) fn intersects_encoded<'a>(&self, fields: impl Json<'a>) -> bool {
+        fields.members().any(|(step, below)| {
+            self.entries.get(&*step).is_some_and(|mine| {
                 (mine.member && is_member(below)) || mine.below.intersects_encoded(below)
             })
         })
@@ -207,18 +208,18 @@ impl Set {
     }
 
     /// Decodes `fieldsV1`, skipping path elements of unknown types.
-    pub(super) fn from_json(value: &Value) -> Set {
-        let steps = value.as_object().into_iter().flatten();
-        let known = steps
+    pub(super) fn from_json<'a>(value: impl Json<'a>) -> Set {
+        let known = value
+            .members()
             .filter(|(step, _)| matches!(step.as_bytes(), [b'f' | b'k' | b'v' | b'i', b':', ..]));
         let entry = |below| Entry { member: is_member(below), below: Set::from_json(below) };
-        Set { entries: known.map(|(step, below)| (step.clone(), entry(below))).collect() }
+        Set { entries: known.map(|(step, below)| (step.into_owned(), entry(below))).collect() }
     }
 }
 
 /// Whether a path element with these encoded children is itself a member.
-fn is_member(below: &Value) -> bool {
-    below.as_object().is_none_or(|one| one.is_empty() || one.contains_key("."))
+fn is_member<'a>(below: impl Json<'a>) -> bool {
+    below.members().next().is_none() || below.member(".").is_some()
 }
 
 /// Formats a path for errors: `.spec.containers[name="c"].image`.

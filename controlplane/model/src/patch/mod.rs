@@ -10,6 +10,7 @@ mod strategic;
 use serde_json::Value;
 
 use crate::codec::json::{self, Node};
+use crate::codec::outline::{Json as _, Outline};
 use crate::codec::{self, Decoded};
 use crate::objectmeta;
 use crate::schema::Type;
@@ -120,6 +121,14 @@ pub fn applied(
             Err(PatchError::Invalid { value, why })
         }
     }
+}
+
+/// Whether a merge patch, strategic or not, has no other members than `names`. A malformed one may
+/// pass.
+pub fn names_only(patch: &[u8], names: &[&str]) -> bool {
+    Outline::new(patch).is_some_and(|outline| {
+        outline.root().is_object() && outline.root().members().all(|it| names.contains(&&*it.0))
+    })
 }
 
 /// Removes and returns a field that has the same value in `before`.

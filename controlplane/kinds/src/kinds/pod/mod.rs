@@ -26,6 +26,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::look::{EditFields, Look, bump_generation_for};
+use crate::codec::fold::Fold;
 use crate::codec::special::{Precision, time_value};
 use crate::field::FieldError;
 use crate::kind::Strategy;
@@ -38,6 +39,37 @@ pub(crate) use update_check::copy_node_affinity;
 
 /// The lists of containers in a spec, in the order in which they start.
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
+
+/// The large parts of a pod that a status write, a binding or a deletion leaves as text. The
+/// strategy and the built-in admission plugins must not read them in those requests, and a gate with
+/// a field in them must have none in the status.
+pub const UNREAD: Fold = Fold::Below(&[
+    ("metadata", Fold::FIELD_SETS),
+    (
+        "spec",
+        Fold::Below(&[
+            ("affinity", Fold::Text),
+            ("containers", UNREAD_OF_CONTAINER),
+            ("initContainers", UNREAD_OF_CONTAINER),
+            ("securityContext", Fold::Text),
+            ("tolerations", Fold::Text),
+            ("topologySpreadConstraints", Fold::Text),
+            ("volumes", Fold::Text),
+        ]),
+    ),
+]);
+
+const UNREAD_OF_CONTAINER: Fold = Fold::Below(&[
+    ("args", Fold::Text),
+    ("command", Fold::Text),
+    ("env", Fold::Text),
+    ("livenessProbe", Fold::Text),
+    ("ports", Fold::Text),
+    ("readinessProbe", Fold::Text),
+    ("securityContext", Fold::Text),
+    ("startupProbe", Fold::Text),
+    ("volumeMounts", Fold::Text),
+]);
 
 /// Every container of the spec at `path`, with its own path.
 fn all_containers<'a>(spec: &'a Value, path: &'a str) -> impl Iterator<Item = (&'a Value, String)> {

@@ -4,131 +4,124 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
 
+use super::super::outline::Json;
 use super::super::special::{self, Precision};
 use super::decode::is_wrapped;
-use super::wire::{put_bytes, put_double, put_number};
+use super::wire::{put_bytes, put_double, put_nested, put_number};
 use crate::schema::{Element, Shape, Type};
 
 /// The message of an object.
-pub(super) fn message(object: &Value, target: &'static Type) -> Vec<u8> {
+pub(super) fn message<'a>(object: impl Json<'a>, target: &'static Type) -> Vec<u8> {
     let mut out = Vec::new();
-    for field in target.own.iter().filter(|one| one.number != 0) {
-        let Some(value) = object.get(field.name) else { continue };
-        match (field.element.shape, value) {
-            (_, Value::Null) => {}
-            (Shape::List(item), Value::Array(items)) if !is_wrapped(&field.element) => {
-                for one in items {
-                    put(&mut out, field.number, one, item);
-                }
-            }
-            (Shape::Map(item), Value::Object(entries)) => {
-                for (key, value) in entries {
-                    let mut entry = Vec::new();
-                    put_bytes(&mut entry, 1, key.as_bytes());
-                    put(&mut entry, 2, value, item);
-                    put_bytes(&mut out, field.number, &entry);
-                }
-            }
-            _ => put(&mut out, field.number, value, &field.element),
-        }
-    }
-    for inline in target.inlines.iter().filter(|one| one.number != 0) {
-        let inner = message(object, inline.target.get());
-        if !inner.is_empty() {
-            put_bytes(&mut out, inline.number, &inner);
-        }
-    }
+    put_fields(&mut out, object, target);
     out
 }
 
-fn put(out: &mut Vec<u8>, number: u32, value: &Value, element: &Element) {
-    match element.shape {
-        Shape::String => put_bytes(out, number, value.as_str().unwrap_or_default().as_bytes()),
-        Shape::Duration => {
-            let parsed = value.as_str().and_then(|text| kijabi_duration::parse_nanos(text).ok());
-            let mut inner = Vec::new();
-            put_number(&mut inner, 1, parsed.unwrap_or_default() as u64);
-            put_bytes(out, number, &inner);
-        }
-        Shape::Bytes => {
-            let bytes = STANDARD.decode(value.as_str().unwrap_or_default()).unwrap_or_default();
-            put_bytes(out, number, &bytes);
-        }
-        Shape::Int32 | Shape::Int64 => {
-            put_number(out, number, value.as_i64().unwrap_or_default() as u64);
-        }
-        Shape::Bool => put_number(out, number, u64::from(value == &Value::Bool(true))),
-        Shape::Double => put_double(out, number, value.as_f64().unwrap_or_default()),
-        Shape::Struct(target) => put_bytes(out, number, &message(value, target.get())),
-        Shape::List(item) => {
-            let mut inner = Vec::new();
-            for one in value.as_array().into_iter().flatten() {
-                put(&mut inner, 1, one, item);
+pub(super) fn put_fields<'a>(out: &mut Vec<u8>, object: impl Json<'a>, target: &'static Type) {
+    for field in target.own.iter().filter(|one| one.number != 0) {
+        let Some(value) = object.member(field.name).filter(|it| !it.is_null()) else { continue };
+        match field.element.shape {
+            Shape::List(item) if value.is_array() && !is_wrapped(&field.element) => {
+                for one in value.elements() {
+                    put(out, field.number, one, item);
+                }
             }
-            put_bytes(out, number, &inner);
+            Shape::Map(item) => {
+                for (key, value) in value.members() {
+                    put_nested(out, field.number, |out| {
+                        put_bytes(out, 1, key.as_bytes());
+                        put(out, 2, value, item);
+                    });
+                }
+            }
+            _ => put(out, field.number, value, &field.element),
         }
-        Shape::Quantity => {
-            let mut inner = Vec::new();
-            put_bytes(&mut inner, 1, value.as_str().unwrap_or("0").as_bytes());
-            put_bytes(out, number, &inner);
+    }
+    for inline in target.inlines.iter().filter(|one| one.number != 0) {
+        let (before, mut is_empty) = (out.len(), false);
+        put_nested(out, inline.number, |out| {
+            let start = out.len();
+            put_fields(out, object, inline.target.get());
+            is_empty = out.len() == start;
+        });
+        if is_empty {
+            out.truncate(before);
         }
-        Shape::IntOrString => {
-            let mut inner = Vec::new();
-            let text = value.as_str();
-            put_number(&mut inner, 1, u64::from(text.is_some()));
-            put_number(&mut inner, 2, value.as_i64().unwrap_or_default() as u64);
-            put_bytes(&mut inner, 3, text.unwrap_or_default().as_bytes());
-            put_bytes(out, number, &inner);
+    }
+}
+
+fn put<'a>(out: &mut Vec<u8>, number: u32, value: impl Json<'a>, element: &Element) {
+    let text = || value.string().unwrap_or_default();
+    let integer = || value.scalar().as_i64().unwrap_or_default() as u64;
+    match element.shape {
+        Shape::String => put_bytes(out, number, text().as_bytes()),
+        Shape::Duration => put_nested(out, number, |out| {
+            put_number(out, 1, kijabi_duration::parse_nanos(&text()).unwrap_or_default() as u64);
+        }),
+        Shape::Bytes => {
+            put_bytes(out, number, &STANDARD.decode(text().as_bytes()).unwrap_or_default());
         }
-        Shape::Time => put_bytes(out, number, &time(value, Precision::Seconds)),
-        Shape::MicroTime => put_bytes(out, number, &time(value, Precision::Micros)),
+        Shape::Int32 | Shape::Int64 => put_number(out, number, integer()),
+        Shape::Bool => put_number(out, number, flag(value)),
+        Shape::Double => put_double(out, number, value.scalar().as_f64().unwrap_or_default()),
+        Shape::Struct(target) => put_struct(out, number, value, target.get()),
+        Shape::List(item) => put_nested(out, number, |out| {
+            for one in value.elements() {
+                put(out, 1, one, item);
+            }
+        }),
+        Shape::Quantity => put_nested(out, number, |out| {
+            put_bytes(out, 1, value.string().as_deref().unwrap_or("0").as_bytes());
+        }),
+        Shape::IntOrString => put_nested(out, number, |out| {
+            put_number(out, 1, u64::from(value.string().is_some()));
+            put_number(out, 2, integer());
+            put_bytes(out, 3, text().as_bytes());
+        }),
+        Shape::Time => put_time(out, number, &text(), Precision::Seconds),
+        Shape::MicroTime => put_time(out, number, &text(), Precision::Micros),
         Shape::Raw | Shape::FieldsV1 | Shape::Json => {
-            let mut inner = Vec::new();
-            put_bytes(&mut inner, 1, value.to_string().as_bytes());
-            put_bytes(out, number, &inner);
+            put_nested(out, number, |out| put_nested(out, 1, |out| value.write(out)));
         }
         Shape::SchemaOrArray | Shape::SchemaOrBool | Shape::SchemaOrStrings => {
-            put_bytes(out, number, &schema_union(value, element.shape));
+            put_nested(out, number, |out| put_schema_union(out, value, element.shape));
         }
         Shape::Map(_) | Shape::Any => {}
     }
 }
 
-fn time(value: &Value, precision: Precision) -> Vec<u8> {
-    let mut inner = Vec::new();
-    let parsed = value.as_str().and_then(|text| special::parse_time(text, precision).ok());
-    if let Some(time) = parsed {
-        put_number(&mut inner, 1, time.as_second() as u64);
-        put_number(&mut inner, 2, time.subsec_nanosecond() as u64);
-    }
-    inner
+fn flag<'a>(value: impl Json<'a>) -> u64 {
+    u64::from(value.scalar().as_bool() == Some(true))
 }
 
-fn schema_union(value: &Value, shape: Shape) -> Vec<u8> {
-    let mut inner = Vec::new();
-    let schema = |value: &Value| message(value, special::schema_type());
-    match (shape, value) {
-        (Shape::SchemaOrBool, Value::Object(_)) => {
-            put_number(&mut inner, 1, 1);
-            put_bytes(&mut inner, 2, &schema(value));
+fn put_struct<'a>(out: &mut Vec<u8>, number: u32, value: impl Json<'a>, target: &'static Type) {
+    put_nested(out, number, |out| put_fields(out, value, target));
+}
+
+fn put_time(out: &mut Vec<u8>, number: u32, text: &str, precision: Precision) {
+    put_nested(out, number, |out| {
+        if let Ok(time) = special::parse_time(text, precision) {
+            put_number(out, 1, time.as_second() as u64);
+            put_number(out, 2, time.subsec_nanosecond() as u64);
         }
-        (Shape::SchemaOrBool, _) => {
-            put_number(&mut inner, 1, u64::from(value == &Value::Bool(true)));
+    });
+}
+
+fn put_schema_union<'a>(out: &mut Vec<u8>, value: impl Json<'a>, shape: Shape) {
+    let schema = special::schema_type();
+    match shape {
+        Shape::SchemaOrBool if value.is_object() => {
+            put_number(out, 1, 1);
+            put_struct(out, 2, value, schema);
         }
-        (_, Value::Object(_)) => put_bytes(&mut inner, 1, &schema(value)),
-        (Shape::SchemaOrArray, Value::Array(items)) => {
-            for one in items {
-                put_bytes(&mut inner, 2, &schema(one));
+        Shape::SchemaOrBool => put_number(out, 1, flag(value)),
+        _ if value.is_object() => put_struct(out, 1, value, schema),
+        Shape::SchemaOrArray => value.elements().for_each(|one| put_struct(out, 2, one, schema)),
+        _ => {
+            for one in value.elements() {
+                put_bytes(out, 2, one.string().unwrap_or_default().as_bytes());
             }
         }
-        (_, Value::Array(items)) => {
-            for one in items {
-                put_bytes(&mut inner, 2, one.as_str().unwrap_or_default().as_bytes());
-            }
-        }
-        _ => {}
     }
-    inner
 }

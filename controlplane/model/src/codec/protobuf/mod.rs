@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::TypeMeta;
 use super::json::{NESTING_MAX, Node};
+use super::outline::Outline;
 use crate::schema::{self, Type};
 
 /// What an encoded object starts with.
@@ -77,6 +78,13 @@ pub fn item(object: &Value, target: &'static Type) -> Vec<u8> {
     encode::message(object, target)
 }
 
+/// Like [`item`], from JSON that this server has written.
+pub fn item_of_text(text: &[u8], target: &'static Type) -> Option<Vec<u8>> {
+    let mut out = Vec::with_capacity(text.len());
+    encode::put_fields(&mut out, Outline::new(text)?.root(), target);
+    Some(out)
+}
+
 /// An envelope around a message.
 pub fn enveloped(api_version: &str, kind: &str, message: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(message.len() + ENVELOPE_BYTES);
@@ -139,7 +147,7 @@ pub fn watch_frame(event_type: &str, object: &[u8]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Expected, Media, decode, normalized};
+    use super::super::{Expected, Media, decode, normalized, testing};
     use super::*;
     use proptest::prelude::*;
     use serde_json::json;
@@ -223,6 +231,28 @@ mod tests {
     }
 
     #[test]
+    fn every_type_has_the_same_message_from_its_text_as_from_its_tree() {
+        let mut turn = 1;
+        for target in schema::types() {
+            for odd in [usize::MAX, 20, 5] {
+                let object = testing::object(target, 3, odd, &mut turn);
+                let from_text = item_of_text(object.to_string().as_bytes(), target);
+                assert_eq!(from_text, Some(item(&object, target)), "{}: {object}", target.name);
+            }
+        }
+    }
+
+    #[test]
+    fn nested_fields_have_the_shortest_length() {
+        for length in [0, 127, 128, 16_383, 16_384] {
+            let (bytes, mut nested, mut flat) = (vec![7; length], vec![1], vec![1]);
+            wire::put_nested(&mut nested, 20, |out| out.extend_from_slice(&bytes));
+            wire::put_bytes(&mut flat, 20, &bytes);
+            assert_eq!(nested, flat);
+        }
+    }
+
+    #[test]
     fn a_watch_frame_holds_the_object() {
         let frame = watch_frame("ADDED", b"k8s\0x");
         assert_eq!(frame[..4], (frame.len() as u32 - 4).to_be_bytes());
@@ -301,6 +331,15 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn escapes_and_wrong_types_in_a_text_give_the_message_of_the_tree(it in testing::values()) {
+            let target = schema::type_of_kind("", "v1", "ConfigMap").unwrap();
+            let metadata = json!({"name": it, "labels": it, "managedFields": [{"fieldsV1": it}]});
+            let object = json!({"metadata": metadata, "data": {"a\"": it}, "immutable": it});
+            let from_text = item_of_text(object.to_string().as_bytes(), target);
+            prop_assert_eq!(from_text, Some(item(&object, target)));
+        }
+
         #[test]
         fn hostile_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), at in 0usize..400, byte: u8) {
             let expected = Expected { group: "", version: "v1", kind: "Pod" };

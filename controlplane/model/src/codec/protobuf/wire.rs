@@ -141,6 +141,21 @@ pub(super) fn put_bytes(out: &mut Vec<u8>, number: u32, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
+/// A field of the bytes that `write` appends.
+pub(super) fn put_nested(out: &mut Vec<u8>, number: u32, write: impl FnOnce(&mut Vec<u8>)) {
+    put_length(out, number, 0);
+    let start = out.len();
+    write(out);
+    let length = out.len() - start;
+    if length < 0x80 {
+        out[start - 1] = length as u8;
+    } else {
+        let mut varint = Vec::new();
+        put_varint(&mut varint, length as u64);
+        out.splice(start - 1..start, varint);
+    }
+}
+
 /// The head of a field whose bytes the caller writes.
 pub(super) fn put_length(out: &mut Vec<u8>, number: u32, length: usize) {
     put_varint(out, u64::from(number) << 3 | 2);
