@@ -5,6 +5,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use kijabi_meta::codec::fold::Fold;
 use kijabi_meta::codec::protobuf;
 use kijabi_meta::kind::Kind;
 use kijabi_meta::schema::Type;
@@ -72,6 +73,17 @@ pub struct Entry {
 impl Entry {
     /// Encodes and indexes `object`.
     pub fn new(kind: &Kind, place: &str, revision: Revision, object: &Value) -> Self {
+        Self::of_folded(kind, place, revision, object, Fold::NOTHING)
+    }
+
+    /// Like `new`, for an object that was read with `fold`.
+    pub(super) fn of_folded(
+        kind: &Kind,
+        place: &str,
+        revision: Revision,
+        object: &Value,
+        fold: Fold,
+    ) -> Self {
         let labels = object["metadata"]["labels"].as_object();
         let label = |(key, value): (&String, &Value)| {
             (key.as_str().into(), value.as_str().unwrap_or_default().into())
@@ -87,20 +99,20 @@ impl Entry {
             revision,
             labels: labels.into_iter().flatten().map(label).collect(),
             fields: selectable.filter_map(field).collect(),
-            encoded: EncodedObject::new(object, revision),
+            encoded: EncodedObject::of_folded(object, fold, revision),
             message: OnceLock::new(),
             parsed: OnceLock::new(),
         }
     }
 
     /// An entry without selector data, for a write that bypasses the cache.
-    pub(super) fn unselectable(place: &str, object: &Value) -> Self {
+    pub(super) fn unselectable(place: &str, object: &Value, fold: Fold) -> Self {
         Self {
             place: place.into(),
             revision: Revision(0),
             labels: Arc::default(),
             fields: Arc::default(),
-            encoded: EncodedObject::new(object, Revision(0)),
+            encoded: EncodedObject::of_folded(object, fold, Revision(0)),
             message: OnceLock::new(),
             parsed: OnceLock::new(),
         }
@@ -124,7 +136,13 @@ impl Entry {
 
     /// The object as a protobuf message of its type, without an envelope.
     pub fn message(&self, target: &'static Type) -> &[u8] {
-        self.message.get_or_init(|| protobuf::item(&self.object(), target).into())
+        self.message.get_or_init(|| self.uncached_message(target).into())
+    }
+
+    /// Like `message`, without keeping it.
+    pub(crate) fn uncached_message(&self, target: &'static Type) -> Vec<u8> {
+        let message = protobuf::item_of_text(self.encoded.bytes(), target);
+        message.expect("it was encoded from a JSON value")
     }
 
     /// The same object at another revision.

@@ -26,6 +26,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use kijabi_common::clock::Instant;
+use kijabi_meta::codec::fold::Fold;
 use kijabi_meta::kind::{Kind, KindRef};
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
@@ -194,11 +195,22 @@ impl WatchCache {
 
     /// Encodes an object, in its storage version, that the caller is about to write.
     pub fn begin_write(&self, namespace: &str, name: &str, object: &Value) -> Arc<PendingWrite> {
+        self.begin_folded_write(namespace, name, object, Fold::NOTHING)
+    }
+
+    /// Like `begin_write`, for an object that was read with `fold`.
+    pub(crate) fn begin_folded_write(
+        &self,
+        namespace: &str,
+        name: &str,
+        object: &Value,
+        fold: Fold,
+    ) -> Arc<PendingWrite> {
         let place = place(namespace, name);
         if self.is_dormant() {
-            return PendingWrite::new(Entry::unselectable(&place, object));
+            return PendingWrite::new(Entry::unselectable(&place, object, fold));
         }
-        self.pending.add(Entry::new(&self.kind, &place, Revision(0), object))
+        self.pending.add(Entry::of_folded(&self.kind, &place, Revision(0), object, fold))
     }
 
     /// The selected objects as the cache has them; an error if one of them cannot be read.

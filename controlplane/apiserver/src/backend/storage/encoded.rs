@@ -7,6 +7,7 @@ use std::io::Write as _;
 use std::ops::Range;
 use std::sync::OnceLock;
 
+use kijabi_meta::codec::fold::Fold;
 use kijabi_meta::codec::plain;
 use serde_json::Value;
 
@@ -43,11 +44,16 @@ pub struct EncodedObject {
 impl EncodedObject {
     /// Encodes `object` with `revision` as its resourceVersion, and without a `selfLink`.
     pub fn new(object: &Value, revision: Revision) -> Self {
+        Self::of_folded(object, Fold::NOTHING, revision)
+    }
+
+    /// Like `new`, for an object that was read with `fold`.
+    pub(crate) fn of_folded(object: &Value, fold: Fold, revision: Revision) -> Self {
         let mut out = Vec::with_capacity(TYPICAL_OBJECT_BYTES);
         out.push(b'{');
         for name in TYPE_FIELDS {
             if let Some(value) = object.get(name) {
-                member(&mut out, name, value);
+                member(&mut out, name, value, fold);
             }
         }
         let rest = out.len();
@@ -57,7 +63,7 @@ impl EncodedObject {
         let mut managed = start..start;
         let mut metadata = members(&object["metadata"]).peekable();
         while let Some((name, value)) = metadata.next_if(|(name, _)| *name < VERSION) {
-            let range = member(&mut out, name, value);
+            let range = member(&mut out, name, value, fold.of("metadata"));
             if name == "managedFields" {
                 managed = range;
             }
@@ -65,14 +71,14 @@ impl EncodedObject {
         let version = version_member(&mut out, revision);
         out.push(b',');
         for (name, value) in metadata.filter(|(name, _)| ![VERSION, "selfLink"].contains(name)) {
-            member(&mut out, name, value);
+            member(&mut out, name, value, fold.of("metadata"));
         }
         close(&mut out);
         let metadata = start..out.len();
         out.push(b',');
         for (name, value) in members(object) {
             if name != "metadata" && !TYPE_FIELDS.contains(&name) {
-                member(&mut out, name, value);
+                member(&mut out, name, value, fold);
             }
         }
         close(&mut out);
@@ -162,12 +168,12 @@ fn members(object: &Value) -> impl Iterator<Item = (&str, &Value)> {
     object.as_object().into_iter().flatten().map(|(name, value)| (name.as_str(), value))
 }
 
-/// Appends `"name":value,` and returns where it is.
-fn member(out: &mut Vec<u8>, name: &str, value: &Value) -> Range<usize> {
+/// Appends `"name":value,` and returns where it is. `fold` is that of its object.
+fn member(out: &mut Vec<u8>, name: &str, value: &Value, fold: Fold) -> Range<usize> {
     let start = out.len();
     plain::write_string(out, name);
     out.push(b':');
-    plain::write(out, value);
+    fold.of(name).write(out, value);
     out.push(b',');
     start..out.len()
 }

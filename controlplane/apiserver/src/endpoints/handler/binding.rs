@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::change::{GuaranteedUpdate, Rules};
 use super::managed::Tracking;
 use super::options::WriteOptions;
-use super::{Call, Handlers, decode, delete, is_terminating, meta, timestamp};
+use super::{Call, Handlers, decode, delete, folded, is_terminating, meta, timestamp};
 use crate::backend::registry::Registry;
 use crate::base::body::RequestBody;
 use crate::base::exchange::Response;
@@ -47,7 +47,8 @@ impl Handlers {
             tracking: Tracking::None,
             try_update: &mut try_update,
         };
-        self.change(change).await?.ok_or_else(|| pod_call.not_found())?;
+        let changed = self.change_folded(change, folded::of_pod(&pod_call)).await?;
+        changed.ok_or_else(|| pod_call.not_found())?;
         Ok(delete::status_response(call, StatusCode::CREATED, &Status::success_code(201)))
     }
 }

@@ -4,6 +4,7 @@
 //! The first attempt starts from the watch cache, so an error or a no-op is confirmed against the
 //! store.
 
+use kijabi_meta::codec::fold::Fold;
 use kijabi_meta::field::FieldError;
 use kijabi_meta::kind::Kind;
 use kijabi_meta::kinds::{certificatesigningrequest, namespace, pod};
@@ -12,6 +13,7 @@ use kijabi_meta::objectmeta;
 use serde_json::Value;
 
 use super::contention::Contention;
+use super::folded::Folded;
 use super::options::WriteOptions;
 use super::write::{PreparedWrite, Written};
 use super::{Call, Handlers, create, finalizers, is_terminating, managed, meta, scale};
@@ -28,6 +30,8 @@ pub(super) struct Stored {
     pub(super) revision: Revision,
     /// Whether even a no-op update must rewrite it.
     pub(super) is_stale: bool,
+    /// Set if parts of `object` are left as text.
+    pub(super) folded: Option<Folded>,
 }
 
 impl Stored {
@@ -47,7 +51,7 @@ impl Stored {
                 .as_ref()
                 .is_some_and(|it| object["apiVersion"] != it.stored_api_version());
         let object = registry.shown(kind, object).await?;
-        Ok(Some(Self { object, revision: record.revision, is_stale }))
+        Ok(Some(Self { object, revision: record.revision, is_stale, folded: None }))
     }
 }
 
@@ -93,17 +97,32 @@ impl Handlers {
     /// Changes the object that `call` names; `None` if there is none.
     pub(super) async fn change(
         &self,
+        change: GuaranteedUpdate<'_>,
+    ) -> Result<Option<Written>, ApiError> {
+        self.change_folded(change, None).await
+    }
+
+    /// Like `change`. The first try may leave the parts that `fold` names as text: see `folded.rs`.
+    pub(super) async fn change_folded(
+        &self,
         mut change: GuaranteedUpdate<'_>,
+        fold: Option<Fold>,
     ) -> Result<Option<Written>, ApiError> {
         let call = change.call;
         let registry = self.registry();
         let cached = registry.cache(&call.kind)?.latest(&call.namespace, &call.name);
-        let mut present = None;
-        if let Some(entry) = cached {
+        if let Some(entry) = &cached {
             offload::before_write(entry.encoded.bytes().len()).await;
-            let object = registry.shown(&call.kind, entry.object()).await?;
-            present = Some(Stored { object, revision: entry.revision, is_stale: false });
         }
+        let fold = fold.filter(|_| self.may_fold(call, change.options.dry_run));
+        let mut present = match (cached, fold) {
+            (Some(entry), Some(fold)) => Some(Stored::folded(entry, fold)),
+            (Some(entry), None) => {
+                let object = registry.shown(&call.kind, entry.object()).await?;
+                Some(Stored { object, revision: entry.revision, is_stale: false, folded: None })
+            }
+            (None, _) => None,
+        };
         let mut from_store = false;
         let mut contention = Contention::default();
         loop {
@@ -113,6 +132,10 @@ impl Handlers {
             }
             let Some(stored) = present.as_ref() else { return Ok(None) };
             let plan = self.plan(&mut change, stored).await;
+            if stored.folded.is_some() && !matches!(plan, Ok((Plan::Write(_), _))) {
+                present = None;
+                continue;
+            }
             let needs_live_check = !from_store && matches!(plan, Err(_) | Ok((Plan::Keep(_), _)));
             if needs_live_check {
                 let fresh = read(registry, &call.kind, &call.namespace, &call.name).await?;
@@ -202,7 +225,7 @@ impl Handlers {
             // A conversion webhook may still refuse it.
             self.registry().stored(&call.kind, &new).await.map(drop).map(|()| Plan::DryRun(new))
         } else {
-            self.prepare_write(call, &call.name, new).await.map(Plan::Write)
+            self.prepare_write(call, &call.name, new, stored.fold()).await.map(Plan::Write)
         };
         match plan {
             Ok(plan) => Ok((plan, reservation)),
@@ -222,8 +245,13 @@ impl Handlers {
     ) -> Result<(), ApiError> {
         let (call, old) = (change.call, &stored.object);
         check_uid(call, new, old)?;
-        if change.tracking == managed::Tracking::Update {
-            managed::updated(call, change.options, old, new);
+        let is_folded = stored.folded.is_some();
+        match change.tracking {
+            managed::Tracking::Update if is_folded => {
+                managed::updated_folded(call, change.options, old, new);
+            }
+            managed::Tracking::Update => managed::updated(call, change.options, old, new),
+            managed::Tracking::None => {}
         }
         // Plugins see a Scale where the client does.
         let is_scale = call.subresource() == "scale";
@@ -231,7 +259,7 @@ impl Handlers {
         let (old_scale, scale) = (seen(old), seen(new));
         let (shown, dry_run) = (old_scale.as_ref().unwrap_or(old), change.options.dry_run);
         let attributes = call.attributes(Operation::Update, &call.name, Some(shown), dry_run);
-        let attributes = attributes.with_options(&change.options.object);
+        let attributes = attributes.with_options(&change.options.object).folded(is_folded);
         if let Some(mut scale) = scale {
             self.admission().admit(&attributes, &mut scale).await?;
             scale::set_replicas(&call.kind, new, &scale)?;

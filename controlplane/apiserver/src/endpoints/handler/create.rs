@@ -169,7 +169,7 @@ impl Handlers {
         let lease = self.registry().lease(&call.kind).await?;
         super::completion::begin_writes();
         let reservation = self.admission().reserve(&attributes, &mut object).await?;
-        let stored = match self.prepare_write(call, &name, object).await {
+        let stored = match self.prepare_write(call, &name, object, None).await {
             // After a store error the object may exist, so the allocations are kept.
             Ok(mut write) => {
                 guard.create(&name, &key, lease, &mut write).await?.map(|cas| (cas, write))

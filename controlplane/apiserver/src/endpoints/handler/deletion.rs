@@ -3,6 +3,9 @@
 //! With a grace period of zero the object is first marked and then removed, so watchers see both
 //! events, as in Kubernetes.
 
+use std::sync::Arc;
+
+use kijabi_meta::codec::fold::Fold;
 use kijabi_meta::kind::Kind;
 use kijabi_meta::objectmeta;
 use serde_json::Value;
@@ -11,7 +14,7 @@ use super::change::{self, Stored};
 use super::contention::Contention;
 use super::options::{DeleteOptions, Propagation, resource_version};
 use super::write::Written;
-use super::{Call, Handlers, finalizers, is_terminating, managed, meta, timestamp_after};
+use super::{Call, Handlers, finalizers, folded, is_terminating, managed, meta, timestamp_after};
 use crate::backend::registry::Registry;
 use crate::backend::storage::{Cas, Revision};
 use crate::base::limits::GRACE_SECONDS_MAX;
@@ -53,7 +56,13 @@ impl Handlers {
     ) -> Result<Removed, ApiError> {
         let registry = self.registry();
         let not_found = || ApiError::not_found(call.resource(), name);
-        let mut present = change::read(registry, &call.kind, &call.namespace, name).await?;
+        let read = || change::read(registry, &call.kind, &call.namespace, name);
+        let fold = folded::of_pod(call).filter(|_| self.may_fold(call, options.dry_run));
+        let cached = registry.cache(&call.kind)?.latest(&call.namespace, name);
+        let mut present = match cached.zip(fold) {
+            Some((entry, fold)) => Some(Stored::folded(entry, fold)),
+            None => read().await?,
+        };
         // The state that this request marked. If the object disappears after that, the deletion has
         // succeeded.
         let mut marked: Option<Written> = None;
@@ -63,14 +72,13 @@ impl Handlers {
                 let object = marked.ok_or_else(not_found)?;
                 return Ok(Removed { object, gone: true });
             };
-            // An eviction was admitted as such.
-            if call.subresource().is_empty() && !skips_admission() {
-                let old = Some(&stored.object);
-                let attributes = call.attributes(Operation::Delete, name, old, options.dry_run);
-                self.admission().delete(&attributes.with_options(&options.object)).await?;
+            let decision = self.admit_and_decide(call, name, &stored, options).await;
+            let is_mark = matches!(decision, Ok(Decision::Mark(_) | Decision::MarkAndRemove(_)));
+            if stored.folded.is_some() && !is_mark {
+                present = read().await?;
+                continue;
             }
-            let decision = decide(&call.kind, &stored, options)?;
-            let (object, gone) = match decision {
+            let (object, gone) = match decision? {
                 Decision::Pending => {
                     return Ok(Removed { object: Written::Object(stored.object), gone: false });
                 }
@@ -88,17 +96,15 @@ impl Handlers {
                 // Undo asks for the version before the mark; finalizers may delay the removal.
                 self.keep_secret(call, &stored.object, true).await?;
             }
-            let expected = stored.revision;
+            let (expected, fold) = (stored.revision, stored.fold());
             // Freed before waiting for the store: see `write.rs`.
             drop(stored);
-            let written = self.mark(call, name, object, expected, options.dry_run).await?;
+            let written = self.mark(call, name, object, fold, expected, options.dry_run).await?;
             let found = match written {
                 Err(now) => now,
                 Ok(object) if !gone => return Ok(Removed { object, gone }),
                 Ok(written) => {
-                    let object = marked.insert(written).clone().into_object();
-                    let revision = resource_version(meta(&object, "resourceVersion"))?;
-                    let stored = Stored { object, revision, is_stale: false };
+                    let stored = as_stored(marked.insert(written).clone(), fold)?;
                     match self.erase(call, name, stored, options.dry_run).await? {
                         Ok(object) => return Ok(Removed { object, gone }),
                         Err(now) => now,
@@ -109,12 +115,30 @@ impl Handlers {
         }
     }
 
+    async fn admit_and_decide(
+        &self,
+        call: &Call,
+        name: &str,
+        stored: &Stored,
+        options: &DeleteOptions,
+    ) -> Result<Decision, ApiError> {
+        // An eviction was admitted as such.
+        if call.subresource().is_empty() && !skips_admission() {
+            let old = Some(&stored.object);
+            let attributes = call.attributes(Operation::Delete, name, old, options.dry_run);
+            let attributes = attributes.with_options(&options.object);
+            self.admission().delete(&attributes.folded(stored.folded.is_some())).await?;
+        }
+        decide(&call.kind, stored, options)
+    }
+
     /// Writes the marked object. The inner error is the conflicting state.
     async fn mark(
         &self,
         call: &Call,
         name: &str,
         object: Value,
+        fold: Option<Fold>,
         expected: Revision,
         dry_run: bool,
     ) -> Result<Result<Written, Option<Stored>>, ApiError> {
@@ -122,7 +146,7 @@ impl Handlers {
             return Ok(Ok(Written::Object(object)));
         }
         let key = Registry::key(&call.kind, &call.namespace, name)?;
-        let prepared = self.prepare_write(call, name, object).await?;
+        let prepared = self.prepare_write(call, name, object, fold).await?;
         let lease = self.registry().lease(&call.kind).await?;
         match self.write(call, &key, expected, lease, prepared).await? {
             Ok(written) => Ok(Ok(written)),
@@ -138,7 +162,7 @@ impl Handlers {
         stored: Stored,
         dry_run: bool,
     ) -> Result<Result<Written, Option<Stored>>, ApiError> {
-        let Stored { object, revision, .. } = stored;
+        let Stored { object, revision, folded, .. } = stored;
         if dry_run {
             return Ok(Ok(Written::Object(object)));
         }
@@ -150,9 +174,24 @@ impl Handlers {
                 let attributes = call.attributes(Operation::Delete, name, None, false);
                 self.admission().release(&attributes, &object).await;
                 self.registry().settle(&call.kind, revision).await;
-                Ok(Ok(Written::at(object, revision)))
+                Ok(Ok(match folded {
+                    Some(folded) => Written::Encoded(Arc::new(folded.entry.at(revision))),
+                    None => Written::at(object, revision),
+                }))
             }
             Cas::Changed(now) => Ok(Err(Stored::of(self.registry(), &call.kind, now).await?)),
+        }
+    }
+}
+
+/// The object that a request has just marked.
+fn as_stored(written: Written, fold: Option<Fold>) -> Result<Stored, ApiError> {
+    match (written, fold) {
+        (Written::Encoded(entry), Some(fold)) => Ok(Stored::folded(entry, fold)),
+        (written, _) => {
+            let object = written.into_object();
+            let revision = resource_version(meta(&object, "resourceVersion"))?;
+            Ok(Stored { object, revision, is_stale: false, folded: None })
         }
     }
 }

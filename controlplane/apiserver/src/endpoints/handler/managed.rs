@@ -33,6 +33,11 @@ pub(super) fn updated(call: &Call, options: &WriteOptions, old: &Value, new: &mu
     }
 }
 
+/// Like [`updated`], for a status write whose old object is folded.
+pub(super) fn updated_folded(call: &Call, options: &WriteOptions, old: &Value, new: &mut Value) {
+    with_write(call, options, |rules, write| managed::track_folded_update(rules, old, new, write));
+}
+
 /// Kubernetes keeps no time for what was set through a Scale; entries without one stand first.
 pub(super) fn forget_scale_times(object: &mut Value) {
     let Some(entries) = object["metadata"]["managedFields"].as_array_mut() else { return };

@@ -18,6 +18,7 @@ mod decode;
 mod delete;
 mod deletion;
 mod eviction;
+mod folded;
 mod level;
 mod list;
 mod managed;

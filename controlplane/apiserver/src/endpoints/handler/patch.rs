@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::change::GuaranteedUpdate;
 use super::managed::Tracking;
 use super::options::{FieldValidation, WriteOptions};
-use super::{Call, Handlers, decode, update};
+use super::{Call, Handlers, decode, folded, update};
 use crate::base::body::{self, RequestBody};
 use crate::base::exchange::Response;
 use crate::base::status::ApiError;
@@ -150,7 +150,7 @@ impl Handlers {
             tracking: Tracking::Update,
             try_update: &mut try_update,
         };
-        let changed = self.change(change).await?.ok_or_else(|| call.not_found())?;
-        changed.response(call, StatusCode::OK)
+        let changed = self.change_folded(change, folded::of_patch(call, &patch)).await?;
+        changed.ok_or_else(|| call.not_found())?.response(call, StatusCode::OK)
     }
 }

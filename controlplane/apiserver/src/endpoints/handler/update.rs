@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::change::{GuaranteedUpdate, Rules};
 use super::managed::{self, Tracking};
 use super::options::WriteOptions;
-use super::{Call, Handlers, decode};
+use super::{Call, Handlers, decode, folded};
 use crate::base::body::RequestBody;
 use crate::base::exchange::Response;
 use crate::base::status::ApiError;
@@ -29,7 +29,7 @@ impl Handlers {
             tracking: Tracking::Update,
             try_update: &mut try_update,
         };
-        if let Some(changed) = self.change(change).await? {
+        if let Some(changed) = self.change_folded(change, folded::of_put(call)).await? {
             return changed.response(call, StatusCode::OK);
         }
         if rules != Rules::Object || !call.kind.rules().may_create_on_update() {

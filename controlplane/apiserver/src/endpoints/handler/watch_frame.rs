@@ -87,7 +87,7 @@ impl EventWriter {
             // A change is cached as a frame. An initial object has none, so its message is cached
             // instead.
             let message = if event.is_change() {
-                Cow::Owned(protobuf::item(&event.entry.object(), target))
+                Cow::Owned(event.entry.uncached_message(target))
             } else {
                 Cow::Borrowed(event.entry.message(target))
             };

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use http::StatusCode;
+use kijabi_meta::codec::fold::Fold;
 use kijabi_meta::objectmeta;
 use serde_json::Value;
 
@@ -22,7 +23,7 @@ use crate::base::status::ApiError;
 /// An object that is ready for the store.
 pub(super) struct PreparedWrite {
     write: Arc<PendingWrite>,
-    /// Kept if the response is not the stored JSON.
+    /// Kept if the response is not the stored JSON, unless it is folded.
     object: Option<Value>,
     /// What is stored in place of `write`, which the store has refused as too large.
     smaller: Option<Vec<u8>>,
@@ -57,7 +58,7 @@ impl PreparedWrite {
 #[derive(Clone, Debug)]
 pub(super) enum Written {
     Object(Value),
-    /// Only if its bytes are what the client asked for.
+    /// Only for a kind in its storage form.
     Encoded(Arc<Entry>),
 }
 
@@ -79,7 +80,7 @@ impl Written {
             Self::Object(object) => {
                 call.output.object(status, &call.kind, &call.output.trimmed(object))
             }
-            Self::Encoded(entry) => Ok(call.output.verbatim(status, &entry)),
+            Self::Encoded(entry) => call.output.entry(status, &call.kind, &entry),
         }
     }
 }
@@ -91,10 +92,13 @@ impl Handlers {
         call: &Call,
         name: &str,
         object: Value,
+        fold: Option<Fold>,
     ) -> Result<PreparedWrite, ApiError> {
         let stored = self.registry().stored(&call.kind, &object).await?;
-        let write = self.registry().cache(&call.kind)?.begin_write(&call.namespace, name, &stored);
-        let object = (!call.output.is_verbatim(&call.kind)).then_some(object);
+        let cache = self.registry().cache(&call.kind)?;
+        let write =
+            cache.begin_folded_write(&call.namespace, name, &stored, fold.unwrap_or(Fold::NOTHING));
+        let object = (fold.is_none() && !call.output.is_verbatim(&call.kind)).then_some(object);
         Ok(PreparedWrite { write, object, smaller: None })
     }
 

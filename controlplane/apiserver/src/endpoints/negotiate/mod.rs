@@ -102,6 +102,27 @@ impl Output {
         exchange::with_type(status, Format::Json.content_type(), [head, tail, b"\n"].concat())
     }
 
+    /// A response with an entry of a kind in its storage form, parsed only if the form needs that.
+    pub(crate) fn entry(
+        &self,
+        status: StatusCode,
+        kind: &Kind,
+        entry: &Entry,
+    ) -> Result<Response, ApiError> {
+        if self.is_verbatim(kind) {
+            return Ok(self.verbatim(status, entry));
+        }
+        if self.form.shape == Shape::Object
+            && self.form.format == Format::Protobuf
+            && self.form.managed == ManagedFields::Keep
+        {
+            let message = entry.uncached_message(kind.schema_type());
+            let body = protobuf::enveloped(&kind.api_version(), kind.kind, &message);
+            return Ok(exchange::with_type(status, protobuf::MEDIA_TYPE, body));
+        }
+        self.object(status, kind, &self.trimmed(entry.object()))
+    }
+
     /// A response with an object of another kind, such as a Scale, without transformation.
     pub fn plain(&self, status: StatusCode, object: &Value) -> Response {
         self.respond(status, object)

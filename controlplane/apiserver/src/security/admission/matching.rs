@@ -238,6 +238,19 @@ impl Matching {
 
     /// Whether the selectors match the namespace, and the old or the new object.
     pub async fn selects(&self, question: &Question<'_>, object: &Value) -> Result<bool, ApiError> {
+        let is_selected = self.labels_match(question, object).await?;
+        // Every webhook and policy gets here before it sees an object.
+        if is_selected && question.attributes.passes.is_folded {
+            return Err(ApiError::internal("a webhook or policy needs the whole object"));
+        }
+        Ok(is_selected)
+    }
+
+    async fn labels_match(
+        &self,
+        question: &Question<'_>,
+        object: &Value,
+    ) -> Result<bool, ApiError> {
         let attributes = question.attributes;
         if !self.objects.is_everything() {
             let is_selected = |object: &Value| {

@@ -144,6 +144,12 @@ impl<'a> Attributes<'a> {
         Self { options, ..self }
     }
 
+    /// Says whether parts of the objects are left as text, which no webhook or policy may see.
+    pub(crate) fn folded(mut self, is_folded: bool) -> Self {
+        self.passes.is_folded = is_folded;
+        self
+    }
+
     /// Group, version and kind of the object that is sent: a subresource may have its own, such as
     /// a Scale.
     pub fn object_kind(&self) -> (&'a str, &'a str, &'a str) {
@@ -263,6 +269,8 @@ pub struct Chain {
     allocators: Arc<[Arc<dyn Allocator>]>,
     services: WithFamilies,
     pub(crate) failures: Arc<Failures>,
+    /// Whether it has other plugins than the built-in ones, which may read any part of an object.
+    pub(crate) needs_whole_objects: bool,
 }
 
 impl std::fmt::Debug for Chain {
@@ -360,7 +368,8 @@ impl Chain {
 
     /// A chain of `plugins`, without allocators.
     pub fn new(plugins: Vec<Box<dyn Plugin>>) -> Self {
-        Self { plugins: plugins.into(), ..Self::default() }
+        let needs_whole_objects = !plugins.is_empty();
+        Self { plugins: plugins.into(), needs_whole_objects, ..Self::default() }
     }
 
     /// Whether objects can be created only in an active namespace.
@@ -373,7 +382,7 @@ impl Chain {
     }
 
     fn count_refusal(&self, attributes: &Attributes<'_>, error: &ApiError) {
-        if attributes.dry_run {
+        if attributes.dry_run || attributes.passes.is_folded {
             return;
         }
         let info = RequestInfo {

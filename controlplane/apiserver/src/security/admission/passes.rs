@@ -12,6 +12,9 @@ pub struct Passes {
     is_wanted: AtomicBool,
     is_second: AtomicBool,
     plugin_states: Mutex<BTreeMap<&'static str, Box<dyn Any + Send>>>,
+    /// Whether parts of the objects are left as text. A refusal is then followed by another
+    /// admission, of the whole objects.
+    pub(super) is_folded: bool,
 }
 
 impl Passes {

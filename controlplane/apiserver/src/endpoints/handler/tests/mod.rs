@@ -3,6 +3,7 @@
 mod admission;
 mod apply;
 mod bad_input;
+mod folded;
 mod lists;
 mod objects;
 mod options;
@@ -57,9 +58,14 @@ impl Api {
     }
 
     async fn with(plugins: Vec<Box<dyn Plugin>>) -> Self {
+        Self::with_chain(|_| Chain::new(plugins)).await
+    }
+
+    async fn with_chain(chain: impl FnOnce(&Arc<Registry>) -> Chain) -> Self {
         let etcd = Etcd::start().await;
         let shutdown = Shutdown::new();
         let registry = Registry::new(etcd.client(), shutdown.clone()).unwrap();
+        let chain = chain(&registry);
         registry.run();
         for _ in 0..200 {
             if registry.unready().is_empty() {
@@ -68,7 +74,7 @@ impl Api {
             tokio::time::sleep(Duration::from_millis(25)).await;
         }
         assert!(registry.unready().is_empty(), "the caches did not fill within 5 s");
-        let handlers = Handlers::new(registry.clone(), Chain::new(plugins));
+        let handlers = Handlers::new(registry.clone(), chain);
         Self { etcd, registry, handlers, shutdown }
     }
 
