@@ -13,7 +13,6 @@ use kijabi_meta::objectmeta;
 use serde_json::Value;
 
 use super::contention::Contention;
-use super::folded::Folded;
 use super::options::WriteOptions;
 use super::write::{PreparedWrite, Written};
 use super::{Call, Handlers, create, finalizers, is_terminating, managed, meta, scale};
@@ -30,8 +29,8 @@ pub(super) struct Stored {
     pub(super) revision: Revision,
     /// Whether even a no-op update must rewrite it.
     pub(super) is_stale: bool,
-    /// Set if parts of `object` are left as text.
-    pub(super) folded: Option<Folded>,
+    /// The parts of `object` that are left as text, if any.
+    pub(super) folded: Option<Fold>,
 }
 
 impl Stored {
@@ -116,7 +115,7 @@ impl Handlers {
         }
         let fold = fold.filter(|_| self.may_fold(call, change.options.dry_run));
         let mut present = match (cached, fold) {
-            (Some(entry), Some(fold)) => Some(Stored::folded(entry, fold)),
+            (Some(entry), Some(fold)) => Some(Stored::folded(&entry, fold)),
             (Some(entry), None) => {
                 let object = registry.shown(&call.kind, entry.object()).await?;
                 Some(Stored { object, revision: entry.revision, is_stale: false, folded: None })
@@ -225,7 +224,7 @@ impl Handlers {
             // A conversion webhook may still refuse it.
             self.registry().stored(&call.kind, &new).await.map(drop).map(|()| Plan::DryRun(new))
         } else {
-            self.prepare_write(call, &call.name, new, stored.fold()).await.map(Plan::Write)
+            self.prepare_write(call, &call.name, new, stored.folded).await.map(Plan::Write)
         };
         match plan {
             Ok(plan) => Ok((plan, reservation)),

@@ -3,8 +3,6 @@
 //! With a grace period of zero the object is first marked and then removed, so watchers see both
 //! events, as in Kubernetes.
 
-use std::sync::Arc;
-
 use kijabi_meta::codec::fold::Fold;
 use kijabi_meta::kind::Kind;
 use kijabi_meta::objectmeta;
@@ -60,7 +58,7 @@ impl Handlers {
         let fold = folded::of_pod(call).filter(|_| self.may_fold(call, options.dry_run));
         let cached = registry.cache(&call.kind)?.latest(&call.namespace, name);
         let mut present = match cached.zip(fold) {
-            Some((entry, fold)) => Some(Stored::folded(entry, fold)),
+            Some((entry, fold)) => Some(Stored::folded(&entry, fold)),
             None => read().await?,
         };
         // The state that this request marked. If the object disappears after that, the deletion has
@@ -96,7 +94,7 @@ impl Handlers {
                 // Undo asks for the version before the mark; finalizers may delay the removal.
                 self.keep_secret(call, &stored.object, true).await?;
             }
-            let (expected, fold) = (stored.revision, stored.fold());
+            let (expected, fold) = (stored.revision, stored.folded);
             // Freed before waiting for the store: see `write.rs`.
             drop(stored);
             let written = self.mark(call, name, object, fold, expected, options.dry_run).await?;
@@ -104,7 +102,9 @@ impl Handlers {
                 Err(now) => now,
                 Ok(object) if !gone => return Ok(Removed { object, gone }),
                 Ok(written) => {
-                    let stored = as_stored(marked.insert(written).clone(), fold)?;
+                    let object = marked.insert(written).clone().into_object();
+                    let revision = resource_version(meta(&object, "resourceVersion"))?;
+                    let stored = Stored { object, revision, is_stale: false, folded: None };
                     match self.erase(call, name, stored, options.dry_run).await? {
                         Ok(object) => return Ok(Removed { object, gone }),
                         Err(now) => now,
@@ -162,7 +162,7 @@ impl Handlers {
         stored: Stored,
         dry_run: bool,
     ) -> Result<Result<Written, Option<Stored>>, ApiError> {
-        let Stored { object, revision, folded, .. } = stored;
+        let Stored { object, revision, .. } = stored;
         if dry_run {
             return Ok(Ok(Written::Object(object)));
         }
@@ -174,24 +174,9 @@ impl Handlers {
                 let attributes = call.attributes(Operation::Delete, name, None, false);
                 self.admission().release(&attributes, &object).await;
                 self.registry().settle(&call.kind, revision).await;
-                Ok(Ok(match folded {
-                    Some(folded) => Written::Encoded(Arc::new(folded.entry.at(revision))),
-                    None => Written::at(object, revision),
-                }))
+                Ok(Ok(Written::at(object, revision)))
             }
             Cas::Changed(now) => Ok(Err(Stored::of(self.registry(), &call.kind, now).await?)),
-        }
-    }
-}
-
-/// The object that a request has just marked.
-fn as_stored(written: Written, fold: Option<Fold>) -> Result<Stored, ApiError> {
-    match (written, fold) {
-        (Written::Encoded(entry), Some(fold)) => Ok(Stored::folded(entry, fold)),
-        (written, _) => {
-            let object = written.into_object();
-            let revision = resource_version(meta(&object, "resourceVersion"))?;
-            Ok(Stored { object, revision, is_stale: false, folded: None })
         }
     }
 }

@@ -4,8 +4,6 @@
 //! Only a try that ends in a write counts. Any other is repeated with the whole object, so no error
 //! or response shows a folded part. Admission refuses the try if a webhook or a policy matches.
 
-use std::sync::Arc;
-
 use kijabi_meta::codec::fold::Fold;
 use kijabi_meta::kinds::pod;
 use kijabi_meta::patch::{self, PatchFormat};
@@ -17,22 +15,10 @@ use crate::backend::cache::Entry;
 
 const FIELD_SETS: Fold = Fold::Below(&[("metadata", Fold::FIELD_SETS)]);
 
-/// How a [`Stored`] object was folded, and from what.
-#[derive(Clone, Debug)]
-pub(super) struct Folded {
-    pub(super) fold: Fold,
-    pub(super) entry: Arc<Entry>,
-}
-
 impl Stored {
-    pub(super) fn folded(entry: Arc<Entry>, fold: Fold) -> Self {
+    pub(super) fn folded(entry: &Entry, fold: Fold) -> Self {
         let object = fold.read(entry.encoded.bytes()).expect("it was encoded from a JSON value");
-        let revision = entry.revision;
-        Self { object, revision, is_stale: false, folded: Some(Folded { fold, entry }) }
-    }
-
-    pub(super) fn fold(&self) -> Option<Fold> {
-        self.folded.as_ref().map(|folded| folded.fold)
+        Self { object, revision: entry.revision, is_stale: false, folded: Some(fold) }
     }
 }
 
