@@ -36,6 +36,12 @@ impl Drop for Disk {
     }
 }
 
+fn resize(disks: &[Disk], mib: usize) {
+    for disk in disks {
+        disk.mount(&format!("remount,size={mib}m"));
+    }
+}
+
 /// The first members get the `disks`.
 async fn start(size: usize, disks: &[Disk]) -> Cluster {
     Cluster::start_with(size, |config| {
@@ -182,7 +188,7 @@ async fn a_disk_full_of_long_keys_has_room_for_their_tombstones() {
 #[ignore = "needs root"]
 async fn short_disks_keep_the_log_for_a_member_that_restarts() {
     let disks = [Disk::new(), Disk::new(), Disk::new()];
-    disks.iter().for_each(|disk| disk.mount("remount,size=40m"));
+    resize(&disks, 40);
     let mut cluster = start(3, &disks).await;
     let leader = cluster.leader().await;
     let (mut client, follower) = (cluster.client(leader).await, (leader + 1) % 3);
@@ -191,7 +197,7 @@ async fn short_disks_keep_the_log_for_a_member_that_restarts() {
     }
     cluster.stop(follower).await;
     // Too little for a second copy of the data, and for its rewriting.
-    disks.iter().for_each(|disk| disk.mount("remount,size=32m"));
+    resize(&disks, 36);
     for number in 80..95 {
         put(&mut client, number).await.unwrap();
     }
