@@ -165,7 +165,10 @@ def test_rust_with_only_etcd_client(tmp_path):
     assert "kijabi" not in (tmp_path / "rust/Cargo.lock").read_text()
     brought = {"client": target / "debug/store-example"}
     check_client("~/client", brought)
-    has(visit([block(STARTED), "ETCDCTL_ENDPOINTS=127.0.0.1:1,127.0.0.1:2379 ~/client"], brought=brought), TOUR)
+    has(
+        visit([block(STARTED), "ETCDCTL_ENDPOINTS=127.0.0.1:1,127.0.0.1:2379 ~/client"], brought=brought),
+        TOUR,
+    )
 
 
 @pytest.mark.third_party
