@@ -123,6 +123,27 @@ impl Handlers {
         Err(ApiError::internal("no name was tried"))
     }
 
+    /// Applies the rules of the kind, and adds its warnings.
+    async fn validate_new(&self, call: &Call, name: &str, object: &Value) -> Result<(), ApiError> {
+        let name_rule = |name: &str, prefix| call.kind.rules().validate_name(name, prefix);
+        let namespaced = call.kind.namespaced;
+        let mut errors = if call.kind.rules().takes_any_finalizer() {
+            objectmeta::validate_any_create(object, namespaced, name_rule)
+        } else {
+            objectmeta::validate_create(object, namespaced, name_rule)
+        };
+        let rules = self.admission().rules(&call.kind);
+        errors.extend(offload::evaluate(|| rules.validate_create(object)).await);
+        call.kind.validate_at(object, &Value::Null, call.level, &mut errors);
+        if !errors.is_empty() {
+            return Err(call.invalid(name, &errors));
+        }
+        for text in call.kind.rules().warnings(object, None) {
+            call.warnings.add(text);
+        }
+        Ok(())
+    }
+
     /// Checks the final object and writes it, unless this is a dry run.
     async fn store_new(
         &self,
@@ -134,22 +155,7 @@ impl Handlers {
         guard: &ParentGuard<'_>,
     ) -> Result<Written, ApiError> {
         let name = meta(&object, "name").to_owned();
-        let name_rule = |name: &str, prefix| call.kind.rules().validate_name(name, prefix);
-        let namespaced = call.kind.namespaced;
-        let mut errors = if call.kind.rules().takes_any_finalizer() {
-            objectmeta::validate_any_create(&object, namespaced, name_rule)
-        } else {
-            objectmeta::validate_create(&object, namespaced, name_rule)
-        };
-        let rules = self.admission().rules(&call.kind);
-        errors.extend(offload::evaluate(|| rules.validate_create(&object)).await);
-        call.kind.validate_at(&object, &Value::Null, call.level, &mut errors);
-        if !errors.is_empty() {
-            return Err(call.invalid(&name, &errors));
-        }
-        for text in call.kind.rules().warnings(&object, None) {
-            call.warnings.add(text);
-        }
+        self.validate_new(call, &name, &object).await?;
         let attributes = call.attributes(Operation::Create, &name, None, options.dry_run);
         let attributes = attributes.with_options(shown_options);
         self.admission().validate(&attributes, Some(&object)).await?;
