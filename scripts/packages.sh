@@ -8,7 +8,7 @@ packages() {
         figures) echo iperf3 dnsperf ;;
         prove) echo libfaketime strace ansible-core haproxy ;;
         bench) echo etcd-server strace ;;
-        check) echo etcd-server etcd-client nftables iproute2 busybox openssl curl ;;
+        check) echo etcd-server etcd-client nftables iproute2 busybox openssl curl haproxy ;;
         dist) echo jq umoci xz-utils ;;
         image) echo mmdebstrap skopeo ;;
         cross-amd64) echo g++-x86-64-linux-gnu qemu-user ;;
@@ -24,7 +24,7 @@ packages() {
         pip) echo python3 python3-pip ;;
         clients) echo python3 python3-pip nodejs npm procps ;;
         lint) echo python3 python3-pip shellcheck ;;
-        test) echo busybox-static openssl etcd-server etcd-client docker-registry python3 python3-pip nodejs npm unzip procps systemd dbus-daemon ;;
+        test) echo busybox-static openssl etcd-server etcd-client docker-registry python3 python3-pip nodejs npm unzip procps systemd dbus-daemon haproxy ;;
         *) echo "there is no group of packages named $1" >&2; return 1 ;;
     esac
 }
@@ -47,6 +47,7 @@ probe() {
         e2fsprogs) mkfs.ext4 -V ;;
         etcd-client) ETCDCTL_API=3 etcdctl version ;;
         etcd-server) etcd --version ;;
+        haproxy) haproxy -v ;;
         iproute2) ip -V ;;
         # Running it would read the kubeconfig, which may be broken.
         kubernetes-client) command -v kubectl ;;

@@ -27,7 +27,7 @@ has() {
         etcd) is_demanded || { command -v etcd && command -v etcdctl; } ;;
         "etcd 3.4") is_demanded || { has etcd && [[ $(etcd --version) == *"Version: 3.4."* ]]; } ;;
         clients) is_demanded || { command -v node && [ -d "${KIJABI_CLIENTS:-$HOME/.cache/kijabi/clients}/npm-etcd3-1.1" ]; } ;;
-        kubectl) is_demanded || command -v kubectl ;;
+        kubectl | haproxy) is_demanded || command -v "$1" ;;
         # And iproute2, in a network namespace of the test's own.
         nft) is_demanded || { unshare --map-root-user --net nft list ruleset && command -v ip; } ;;
         "1 GiB in /dev/shm") is_demanded || (($(df --block-size=1M --output=avail /dev/shm | tail -n 1) >= 1024)) ;;

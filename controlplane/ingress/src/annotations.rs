@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
 use ipnet::IpNet;
+pub(crate) use kijabi_client::well_known::ingress::SHARE_WITH;
 
 use crate::cors::{CREDENTIALS, Cors};
 use crate::external_auth::{COMPANIONS, ExternalAuth};
@@ -18,12 +19,7 @@ use crate::snippet::Snippet;
 use crate::target::Protocol;
 use crate::template::Invalid;
 
-const NGINX: &str = "nginx.ingress.kubernetes.io/";
-/// Lists the namespaces, or `*`, that may use an Ingress's hosts or a Service.
-pub(crate) const SHARE_WITH: &str = "kijabi.io/share-with";
-/// On the IngressClass `kijabi`, where `true` turns them on for all classes of this controller.
-pub(crate) const HSTS: &str = "kijabi.io/hsts";
-pub(crate) const PASSTHROUGH: &str = "kijabi.io/ssl-passthrough";
+pub(crate) const NGINX: &str = "nginx.ingress.kubernetes.io/";
 
 /// The annotations of one Ingress, parsed.
 #[derive(Debug, Default)]
@@ -240,7 +236,7 @@ pub(crate) fn is_shared_with(list: &str, namespace: &str) -> bool {
     list.split(',').map(str::trim).any(|one| one == "*" || one == namespace)
 }
 
-fn ranges(list: &str) -> Result<Vec<IpNet>, Invalid> {
+pub(crate) fn ranges(list: &str) -> Result<Vec<IpNet>, Invalid> {
     if list.split(',').count() > RANGES_MAX {
         return Err(Invalid::TooManyRanges);
     }
@@ -255,7 +251,7 @@ fn ranges(list: &str) -> Result<Vec<IpNet>, Invalid> {
     list.split(',').map(str::trim).map(range).collect()
 }
 
-fn is_second(value: &str, [first, second]: [&'static str; 2]) -> Result<bool, Invalid> {
+pub(crate) fn is_second(value: &str, [first, second]: [&'static str; 2]) -> Result<bool, Invalid> {
     let is_known = value == first || value == second;
     is_known.then_some(value == second).ok_or(Invalid::Choice(first, second))
 }

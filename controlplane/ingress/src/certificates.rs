@@ -16,8 +16,9 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::extensions::GeneralName;
 
+use crate::claims::wildcard;
 use crate::failure::Problem;
-use crate::routes::{Routes, wildcard};
+use crate::routes::Routes;
 
 const OWN_NAME: &str = "Kijabi Ingress default certificate";
 

@@ -5,6 +5,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use http::HeaderValue;
 use kijabi_net::shares::{Shares, Slot, host};
 
 use crate::metrics::{CONNECTIONS, CONNECTIONS_REFUSED};
@@ -32,17 +33,28 @@ impl Drop for Permit {
     }
 }
 
-/// The client connection of a request.
+/// The client of a request: the connection's peer, or whom a trusted proxy names.
 #[derive(Clone, Debug)]
 pub(crate) struct Origin {
     pub(crate) client: IpAddr,
+    /// The port and the scheme that the client has used, here or at the proxy.
     pub(crate) port: u16,
+    pub(crate) is_https: bool,
+    /// Whether the connection to this machine has TLS.
     pub(crate) is_tls: bool,
+    pub(crate) is_proxied: bool,
+    /// A trusted proxy's `X-Forwarded-Host`.
+    pub(crate) forwarded_host: Option<HeaderValue>,
     pub(crate) permit: Arc<Permit>,
 }
 
 impl Origin {
+    pub(crate) fn new(client: IpAddr, port: u16, is_tls: bool, permit: Arc<Permit>) -> Self {
+        let (is_https, is_proxied, forwarded_host) = (is_tls, false, None);
+        Self { client, port, is_https, is_tls, is_proxied, forwarded_host, permit }
+    }
+
     pub(crate) fn scheme(&self) -> &'static str {
-        if self.is_tls { "https" } else { "http" }
+        if self.is_https { "https" } else { "http" }
     }
 }

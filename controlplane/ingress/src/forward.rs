@@ -25,12 +25,14 @@ use crate::backends::Backends;
 use crate::body::{self, Body, BoxError};
 use crate::buffer::Buffers;
 use crate::certificates::Certificates;
+use crate::class::ClassSettings;
 use crate::connection::{Origin, Permit};
 use crate::failure::Failure;
 use crate::headers::{self, Host};
 use crate::limits::{CONNECT_TIMEOUT, HOPS_MAX, RESPONSE_TIMEOUT};
 use crate::metrics::Meter;
 use crate::path::{self, Path};
+use crate::proxies;
 use crate::request_line::BodyWasRead;
 use crate::routes::{Found, Routes};
 use crate::site::Rule;
@@ -148,14 +150,25 @@ impl Forwarder {
         *self.routes.write() = Arc::new(routes);
     }
 
-    pub(crate) async fn answer(&self, request: Request<Incoming>, from: Origin) -> Response<Body> {
+    pub(crate) fn class(&self) -> Arc<ClassSettings> {
+        self.routes.read().class.clone()
+    }
+
+    pub(crate) async fn answer(
+        &self,
+        request: Request<Incoming>,
+        mut from: Origin,
+    ) -> Response<Body> {
         let (began, routes) = (clock::now(), self.routes.read().clone());
         let (parts, body) = request.into_parts();
         let uri = parts.uri.clone();
         let (mut edits, mut is_strict) = (Edits::default(), false);
-        let routed = Host::of(&parts).and_then(|host| {
+        let class = &routes.class;
+        let checked =
+            proxies::apply_headers(&mut from, &parts.headers, &class.forwarded_headers_from);
+        let routed = checked.and_then(|()| Host::of(&parts)).and_then(|host| {
             is_strict =
-                from.is_tls && routes.sends_hsts && self.certificates.of_host(&host.name).is_some();
+                from.is_tls && class.sends_hsts && self.certificates.of_host(&host.name).is_some();
             if parts.method == Method::CONNECT {
                 return Err(Failure::BadRequest("CONNECT is not supported"));
             }
@@ -274,16 +287,17 @@ impl Forwarder {
     }
 
     fn https_location(&self, asked: &RequestInfo<'_>, rule: &Rule) -> Option<String> {
-        let (settings, host) = (&rule.site.settings, &asked.host);
+        let (settings, host, from) = (&rule.site.settings, &asked.host, asked.from);
         let is_wanted = settings.force_ssl_redirect
             || (settings.ssl_redirect && self.certificates.expects_tls(&host.name));
-        if asked.from.is_tls || !is_wanted || rule.pattern.text.starts_with(ACME) {
+        if from.is_https || !is_wanted || rule.pattern.text.starts_with(ACME) {
             return None;
         }
         let uri = asked.request_uri();
         let uri = uri.strip_suffix('/').filter(|_| !settings.preserves_slash).unwrap_or(uri);
         // A client that names the HTTP port reaches this machine without a port mapping.
-        let is_direct = host.port == Some(asked.from.port) && !matches!(self.https_port, 0 | 443);
+        let is_direct =
+            !from.is_proxied && host.port == Some(from.port) && !matches!(self.https_port, 0 | 443);
         Some(if settings.redirects_with_port || is_direct {
             format!("https://{}:{}{uri}", host.name, self.https_port)
         } else {

@@ -1,4 +1,4 @@
-//! Reads, strips and adds proxy headers. Forwarding headers from clients are not trusted.
+//! Reads, strips and adds proxy headers. The forwarding headers of a request are replaced.
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
@@ -150,12 +150,13 @@ pub(crate) fn with_forwarded(asked: &HeaderMap, host: &str, from: &Origin) -> He
         ["for=", quoted[0], &client, quoted[1], ";host=\"", host, "\";proto=", protocol];
     let text = |text: &str| HeaderValue::from_str(text).ok();
     let protocol = || Some(HeaderValue::from_static(protocol));
+    let forwarded_host = from.forwarded_host.clone().or_else(|| text(host));
     let added = [
         (header::HOST, text(host)),
         (header::FORWARDED, forwarded.concat().try_into().ok()),
         (const { HeaderName::from_static("x-forwarded-for") }, text(&client)),
         (const { HeaderName::from_static("x-real-ip") }, text(&client)),
-        (const { HeaderName::from_static("x-forwarded-host") }, text(host)),
+        (const { HeaderName::from_static("x-forwarded-host") }, forwarded_host),
         (const { HeaderName::from_static("x-forwarded-port") }, Some(from.port.into())),
         (const { HeaderName::from_static("x-forwarded-proto") }, protocol()),
         (const { HeaderName::from_static("x-forwarded-scheme") }, protocol()),

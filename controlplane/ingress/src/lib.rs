@@ -5,11 +5,14 @@
 //! claimed one of them first.
 //!
 //! ```text
+//! class.rs                     the IngressClass, and what the administrator sets on it
 //! annotations.rs, foreign.rs   what an Ingress asks for, and what is refused or ignored
 //! snippet.rs, external_auth.rs headers and auth-url, with the variables of template.rs
 //! site.rs, routes.rs           one Ingress compiled; all of them as a routing table
+//! claims.rs                    which namespace had each host first
 //! certificates.rs              the certificate for each host
 //! serve.rs, connection.rs      connections of clients, and each client's share
+//! proxies.rs                   the client behind a trusted proxy
 //! request_line.rs              request lines that only nginx would take
 //! forward.rs                   one request: path.rs, access.rs, rewrite.rs, headers.rs, buffer.rs
 //! backends.rs, upstream.rs     a service's port → its pods; the request to one of them
@@ -17,14 +20,14 @@
 //! outcomes.rs                  failed requests, for `kijabi why`
 //! ```
 
-use kijabi_client::well_known::INGRESS_CLASS as OLD_CLASS;
-
 mod access;
 mod annotations;
 mod backends;
 mod body;
 mod buffer;
 mod certificates;
+mod claims;
+mod class;
 mod compat;
 mod connection;
 mod cors;
@@ -38,6 +41,7 @@ mod limits;
 mod metrics;
 mod outcomes;
 mod path;
+mod proxies;
 mod report;
 mod request_line;
 mod rewrite;
@@ -61,16 +65,17 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kijabi_client::cache::spawn_watch;
-use kijabi_client::{Cache, Key, message_of};
+use kijabi_client::{Cache, Key};
 use kijabi_common::clock;
 use kijabi_common::tasks::{self, Shutdown};
-use kube::api::{Api, ListParams, PostParams};
+use kube::api::Api;
 use kube::runtime::watcher;
-use serde_json::json;
 use tokio::sync::Notify;
 
 use self::backends::Backends;
 use self::certificates::Certificates;
+use self::claims::Claims;
+use self::class::{CONTROLLER, ClassSettings, class_of};
 use self::failure::Problem;
 use self::forward::Forwarder;
 use self::metrics::Meter;
@@ -78,16 +83,13 @@ use self::report::Reporter;
 use self::routes::Routes;
 use self::serve::Server;
 use self::site::Compiled;
+pub use crate::class::CLASS;
 pub use crate::compat::run;
 
-/// The IngressClass that is created if missing.
-const CLASS: &str = "kijabi";
-/// The `spec.controller` of the IngressClasses served here.
-const CONTROLLER: &str = "kijabi/ingress";
 /// The minimum time between reconciliations.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The retry interval for a port that is in use.
-const BIND_RETRY: Duration = Duration::from_secs(10);
+/// The retry interval for a port that is in use, and for a failed write of the class.
+const RETRY: Duration = Duration::from_secs(10);
 const PORT_OF_SERVICE: &str = "a LoadBalancer Service had a port of the built-in ingress first; \
     if that is another ingress controller, name its class in ingressClassName";
 
@@ -146,19 +148,22 @@ pub async fn run_in_domain(
     let mut reporter = Reporter::new(options.client.clone(), options.address, shutdown.clone());
     let (mut compiled, served) = (Vec::new(), parking_lot::Mutex::new(Vec::new()));
     let working = async {
-        ensure_class(&options.client).await;
+        class::ensure(&options.client, RETRY).await;
         watched.follow_ingresses(&options.client, &shutdown).await;
         let (mut is_following, mut open) = (false, None::<Shutdown>);
+        let mut claims = Claims::default();
         loop {
             let ours = watched.ours();
             if !is_following && !ours.is_empty() {
                 watched.follow_others(&options.client, &shutdown).await;
                 is_following = true;
             }
-            compiled = watched.compile(&ours, &compiled).await;
+            let settings = watched.settings(forwarder.class());
+            compiled = watched.compile(&ours, &compiled, &settings).await;
             served.lock().clone_from(&compiled);
-            let mut routes = Routes::new(&compiled);
-            routes.sends_hsts = watched.is_on(annotations::HSTS);
+            let class = watched.classes.get(&Key::new("", CLASS));
+            claims = claims.next(&compiled, class.as_deref());
+            let routes = Routes::new(&compiled, &claims, settings);
             let all = ours.iter().map(AsRef::as_ref);
             let mut problems = certificates.follow(all, &watched.secrets, &routes);
             problems.extend_from_slice(&routes.problems);
@@ -173,12 +178,15 @@ pub async fn run_in_domain(
                 obstacle = listen(&server, options.ports).await.err();
                 open = obstacle.is_none().then_some(stop);
             }
+            let mut is_missing = obstacle.is_some() && !is_taken;
+            if let Some(class) = &class {
+                is_missing |= !claims.record(&options.client, class).await;
+            }
             problems.extend(write_statuses(&options, &watched, &ours, obstacle.as_deref()).await);
-            reporter.report(&compiled, &watched.for_absent_traefik(), problems);
-            let is_missing = obstacle.is_some() && !is_taken;
+            reporter.report(&compiled, &watched.strays(), problems);
             tokio::select! {
                 () = watched.wake.notified() => tokio::time::sleep(PAUSE).await,
-                () = tokio::time::sleep_until(clock::now() + BIND_RETRY), if is_missing => {}
+                () = tokio::time::sleep_until(clock::now() + RETRY), if is_missing => {}
                 () = tokio::time::sleep(report::REPEAT) => {}
             }
         }
@@ -234,37 +242,6 @@ async fn listen(server: &Server, (http, https): (u16, u16)) -> Result<(), String
     Ok(())
 }
 
-/// Creates the IngressClass, as the default unless there already is one.
-async fn ensure_class(client: &kube::Client) {
-    let api: Api<IngressClass> = Api::all(client.clone());
-    let annotation = "ingressclass.kubernetes.io/is-default-class";
-    let is_default = |class: &IngressClass| {
-        let notes = class.metadata.annotations.as_ref();
-        notes.and_then(|notes| notes.get(annotation)).is_some_and(|it| it == "true")
-    };
-    loop {
-        let made = async {
-            // The newest default class wins, and this one must not displace another.
-            let is_first = !api.list(&ListParams::default()).await?.items.iter().any(is_default);
-            // Browsers remember HSTS for a year, so no upgrade adds it to an existing class.
-            let notes = json!({annotation: is_first.to_string(), annotations::HSTS: "true"});
-            let class = json!({"metadata": {"name": CLASS, "annotations": notes},
-                "spec": {"controller": CONTROLLER}});
-            let class = kijabi_client::json::decode(&class).expect("it is an IngressClass");
-            api.create(&PostParams::default(), &class).await
-        };
-        match made.await {
-            Ok(_) => return,
-            Err(kube::Error::Api(status)) if status.code == 409 => return,
-            Err(error) => {
-                let error = message_of(&error);
-                tracing::debug!(error, "the IngressClass is not there yet");
-                tokio::time::sleep(BIND_RETRY).await;
-            }
-        }
-    }
-}
-
 impl Watched {
     fn new(cluster_domain: Option<String>) -> Self {
         let mut backends = Backends::new();
@@ -278,52 +255,66 @@ impl Watched {
         }
     }
 
-    /// The Ingresses of a class that is this controller's.
-    fn ours(&self) -> Vec<Arc<Ingress>> {
-        let classes = self.classes.all();
-        let ours = classes.iter().filter(|class| {
+    fn our_classes(&self) -> Vec<Arc<IngressClass>> {
+        let mut all = self.classes.all();
+        all.retain(|class| {
             class.spec.as_ref().and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER)
         });
-        let ours: BTreeSet<&str> = ours.filter_map(|it| it.metadata.name.as_deref()).collect();
+        all
+    }
+
+    /// The Ingresses of a class that is this controller's.
+    fn ours(&self) -> Vec<Arc<Ingress>> {
+        let ours = self.our_classes();
+        let ours: BTreeSet<&str> =
+            ours.iter().filter_map(|it| it.metadata.name.as_deref()).collect();
         let mut all = self.ingresses.all();
         all.retain(|ingress| class_of(ingress).is_some_and(|class| ours.contains(class)));
-        // The oldest Ingress wins a host and its certificate.
+        // The oldest Ingress wins a path and a certificate.
         all.sort_by_key(|it| it.metadata.creation_timestamp.as_ref().map(|at| at.0));
         all
     }
 
-    /// Whether the administrator has set this annotation of the class.
-    fn is_on(&self, annotation: &str) -> bool {
-        let class = self.classes.get(&Key::new("", CLASS));
-        let notes = class.as_ref().and_then(|it| it.metadata.annotations.as_ref());
-        notes.and_then(|it| it.get(annotation)).is_some_and(|it| it == "true")
+    /// The administrator's settings: `before` itself unless they have changed.
+    fn settings(&self, before: Arc<ClassSettings>) -> Arc<ClassSettings> {
+        let now = ClassSettings::read(&self.our_classes());
+        if now == *before { before } else { Arc::new(now) }
     }
 
-    /// The Ingresses of k3s' class, unless there is such a class.
-    fn for_absent_traefik(&self) -> Vec<Arc<Ingress>> {
-        let is_absent = self.classes.get(&Key::new("", "traefik")).is_none();
+    /// The Ingresses whose class does not exist.
+    fn strays(&self) -> Vec<Arc<Ingress>> {
         let mut all = self.ingresses.all();
-        all.retain(|ingress| is_absent && class_of(ingress) == Some("traefik"));
+        all.retain(|ingress| {
+            // Some controllers serve the old annotation without any IngressClass.
+            let has_field = ingress.spec.as_ref().is_some_and(|it| it.ingress_class_name.is_some());
+            let status = ingress.status.as_ref().and_then(|it| it.load_balancer.as_ref());
+            let has_address = status.is_some_and(|it| it.ingress.iter().flatten().count() > 0);
+            (has_field || !has_address)
+                && class_of(ingress).is_some_and(|it| self.classes.get(&Key::new("", it)).is_none())
+        });
         all
     }
 
     /// Compiles the Ingresses that have changed since `before`.
-    async fn compile(&self, ours: &[Arc<Ingress>], before: &[Arc<Compiled>]) -> Vec<Arc<Compiled>> {
+    async fn compile(
+        &self,
+        ours: &[Arc<Ingress>],
+        before: &[Arc<Compiled>],
+        class: &Arc<ClassSettings>,
+    ) -> Vec<Arc<Compiled>> {
         let before: BTreeMap<_, _> = before.iter().map(|it| (&it.site.key, it)).collect();
-        let (mut all, may_pass) = (Vec::new(), self.is_on(annotations::PASSTHROUGH));
+        let mut all = Vec::new();
         for ingress in ours {
             let key = Key::of(&**ingress);
             let meter = match before.get(&key) {
-                Some(&known)
-                    if known.may_pass == may_pass && known.is_current(ingress, &self.secrets) =>
-                {
+                Some(&known) if known.is_current(ingress, &self.secrets, class) => {
                     all.push(known.clone());
                     continue;
                 }
                 Some(known) => known.site.meter.clone(),
                 None => Meter::new(key.clone()),
             };
-            all.push(Arc::new(Compiled::new(ingress.clone(), &self.secrets, meter, may_pass)));
+            all.push(Arc::new(Compiled::new(ingress.clone(), &self.secrets, meter, class.clone())));
             tokio::task::yield_now().await;
         }
         all
@@ -377,10 +368,4 @@ impl Watched {
         let endpoints = slice.iter().flat_map(|slice| slice.endpoints.iter().flatten());
         endpoints.flat_map(|it| &it.addresses).filter_map(|it| it.parse().ok()).collect()
     }
-}
-
-fn class_of(ingress: &Ingress) -> Option<&str> {
-    let class = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
-    let old = ingress.metadata.annotations.as_ref().and_then(|all| all.get(OLD_CLASS));
-    class.or(old.map(String::as_str))
 }

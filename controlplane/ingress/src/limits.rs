@@ -9,7 +9,7 @@ pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Header fields of a message over HTTP/1.1, and their size in a request over HTTP/2.
 pub(crate) const HEADERS_MAX: usize = 1_000;
 pub(crate) const HEADER_BYTES_MAX: u32 = 64 * 1024;
-/// How long a TLS handshake may take.
+/// How long a TLS handshake may take, and a PROXY protocol header.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a backend may take to start its response.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,6 +48,10 @@ pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const CONNECT_SECONDS_MAX: u64 = 75;
 /// Source ranges in one annotation.
 pub(crate) const RANGES_MAX: usize = 10_000;
+/// Entries of `X-Forwarded-For` that are followed through trusted proxies.
+pub(crate) const PROXIES_MAX: usize = 16;
+/// The record of contested hosts. All annotations of an object together may have 256 KiB.
+pub(crate) const CLAIMS_RECORD_BYTES_MAX: usize = 128 * 1024;
 /// Regular expressions of one Ingress, and the memory of each when compiled.
 pub(crate) const REGEXES_MAX: usize = 256;
 pub(crate) const REGEX_BYTES_MAX: usize = 128 * 1024;

@@ -1,13 +1,15 @@
 //! The routing table, which merges the rules of all Ingresses and resolves conflicts.
 //!
-//! A host belongs to the namespace of the oldest Ingress that names it. Its requests go to no other
-//! namespace unless the owner shares it. For equal paths the older Ingress wins.
+//! A host belongs to the namespace that named it first. Its requests go to no other namespace unless
+//! the owner or the administrator shares it. For equal paths the older Ingress wins.
 // Differs from Kubernetes: the built-in ingress controller knows no backends but services.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::annotations::{SHARE_WITH, is_shared_with};
+use crate::claims::{Claim, Claims, wildcard};
+use crate::class::ClassSettings;
 use crate::failure::Problem;
 use crate::path::Path;
 use crate::site::{Compiled, Kind, Pattern, Rule, Site};
@@ -20,15 +22,13 @@ pub(crate) struct Routes {
     fallback: Option<Arc<Rule>>,
     /// The rules for `/` of the hosts with `ssl-passthrough`.
     passed: BTreeMap<String, Arc<Rule>>,
-    pub(crate) sends_hsts: bool,
+    pub(crate) class: Arc<ClassSettings>,
     pub(crate) problems: Vec<Problem>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct Owner {
     namespace: String,
-    /// Its Ingress's index, oldest first.
-    age: usize,
     shared_with: Vec<String>,
 }
 
@@ -61,8 +61,8 @@ impl Owner {
 
 impl Routes {
     /// `all` is ordered from the oldest.
-    pub(crate) fn new(all: &[Arc<Compiled>]) -> Self {
-        let mut routes = Self { owners: owners(all), ..Self::default() };
+    pub(crate) fn new(all: &[Arc<Compiled>], claims: &Claims, class: Arc<ClassSettings>) -> Self {
+        let mut routes = Self { owners: owners(all, claims, &class), class, ..Self::default() };
         for compiled in all {
             routes.add(compiled);
         }
@@ -110,8 +110,8 @@ impl Routes {
         }
         if !foreign.is_empty() {
             let message = format!(
-                "Not served for hosts that belong to another namespace, whose Ingress can share \
-                 them with the annotation {SHARE_WITH}: {}",
+                "Not served for hosts that belong to another namespace. Its Ingress, or the \
+                 IngressClass kijabi, can share them with the annotation {SHARE_WITH}: {}",
                 foreign.join(", ")
             );
             self.problems.push(Problem::new(&site.key, "HostTaken", message));
@@ -213,41 +213,41 @@ impl Paths {
     }
 }
 
-fn owners(all: &[Arc<Compiled>]) -> BTreeMap<String, Owner> {
-    let mut owners = BTreeMap::new();
-    for (age, compiled) in all.iter().enumerate() {
-        let namespace = &compiled.site.key.namespace;
-        for host in compiled.hosts.keys().filter(|host| !host.is_empty()) {
-            let owner = owners.entry(host.clone()).or_insert_with(|| Owner {
-                namespace: namespace.clone(),
-                age,
-                shared_with: Vec::new(),
-            });
-            if owner.namespace == *namespace {
-                owner.shared_with.extend(compiled.shared_with().cloned());
-            }
+fn owners(
+    all: &[Arc<Compiled>],
+    claims: &Claims,
+    class: &ClassSettings,
+) -> BTreeMap<String, Owner> {
+    let mut lists = BTreeMap::<(&str, &str), Vec<String>>::new();
+    for compiled in all {
+        let Some(list) = compiled.shared_with() else { continue };
+        for host in compiled.hosts.keys() {
+            lists.entry((host, &compiled.site.key.namespace)).or_default().push(list.clone());
         }
     }
-    // An older wildcard keeps the hosts that it covers.
-    let covered = owners.iter().filter_map(|(host, owner)| {
-        let wide: &Owner = owners.get(&wildcard(host)?)?;
-        (wide.age < owner.age && !wide.admits(&owner.namespace))
-            .then(|| (host.clone(), wide.clone()))
-    });
-    let covered: Vec<_> = covered.collect();
-    owners.extend(covered);
-    owners
-}
-
-/// The wildcard host that covers `host`.
-pub(crate) fn wildcard(host: &str) -> Option<String> {
-    host.split_once('.').map(|(_, domain)| format!("*.{domain}"))
+    let owner = |host: &str, namespace: &str| Owner {
+        namespace: namespace.to_owned(),
+        shared_with: lists.get(&(host, namespace)).cloned().unwrap_or_default(),
+    };
+    let owner_of = |host: &str| {
+        let order = claims.on(host);
+        let named = order.iter().find(|it| matches!(it, Claim::Rule(_)))?.namespace();
+        // An earlier wildcard keeps the hosts that it covers, unless its own Ingress gives them away.
+        let wide = match order.first()? {
+            Claim::Wildcard(namespace) => Some(owner(&wildcard(host)?, namespace)),
+            Claim::Rule(_) => None,
+        };
+        let mut owner = wide.filter(|it| !it.admits(named)).unwrap_or_else(|| owner(host, named));
+        owner.shared_with.extend(class.shared_with.clone());
+        Some(owner)
+    };
+    claims.hosts().filter_map(|host| Some((host.clone(), owner_of(host)?))).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::compiled;
+    use crate::tests::{compiled, routes_of};
     use serde_json::{Value, json};
 
     fn backend(name: &str) -> Value {
@@ -300,7 +300,7 @@ mod tests {
             ("ImplementationSpecific", "", "/", true),
         ] {
             let routes = json!({"rules": [rule("", &[(kind, path, "web")])]});
-            let routes = Routes::new(&[ingress("a", json!({}), routes)]);
+            let routes = routes_of(&[ingress("a", json!({}), routes)]);
             let wanted = if matches { "web" } else { "-" };
             assert_eq!(found(&routes, "x", asked), wanted, "{kind} {path} {asked}");
         }
@@ -316,7 +316,7 @@ mod tests {
             rule("example.org", &[("Prefix", "/a", "late"), ("Prefix", "/more", "more")]),
             rule("", &[("Prefix", "/open", "open")])]});
         let routes =
-            Routes::new([first, second].map(|spec| ingress("a", json!({}), spec)).as_slice());
+            routes_of([first, second].map(|spec| ingress("a", json!({}), spec)).as_slice());
         for (host, path, to) in [
             ("example.org", "/", "root"),
             ("example.org", "/a/x", "a"),
@@ -338,7 +338,7 @@ mod tests {
     fn a_host_belongs_to_the_first_namespace_unless_it_is_shared() {
         for (share, login, covered) in [("", "-", "owner"), ("x, late", "late", "late")] {
             let notes = || json!({SHARE_WITH: share});
-            let routes = Routes::new(&[
+            let routes = routes_of(&[
                 one("owner", notes(), "a.example", "/app"),
                 one("owner", notes(), "*.b.example", "/"),
                 one("late", json!({SHARE_WITH: "*"}), "a.example", "/login"),
@@ -357,7 +357,7 @@ mod tests {
     #[test]
     fn every_reading_of_a_path_meets_its_access_rule() {
         let closed = json!({"nginx.ingress.kubernetes.io/whitelist-source-range": "192.0.2.1"});
-        let routes = Routes::new(&[
+        let routes = routes_of(&[
             one("a", json!({}), "h", "/"),
             one("a", closed, "h", "/admin"),
             one("a", json!({}), "h", "/admin/Open"),
@@ -388,7 +388,7 @@ mod tests {
     #[test]
     fn regular_expressions_go_by_length_and_a_broken_one_keeps_its_paths() {
         let regex = || json!({"nginx.ingress.kubernetes.io/use-regex": "true"});
-        let routes = Routes::new(&[
+        let routes = routes_of(&[
             one("root", json!({}), "", "/"),
             one("short", regex(), "", "/v[0-9]"),
             one("long", regex(), "", "/v[0-9]/x$"),
@@ -406,7 +406,7 @@ mod tests {
     #[test]
     fn an_unsupported_rule_for_the_host_closes_all_its_paths() {
         let mutual = json!({"nginx.ingress.kubernetes.io/auth-tls-secret": "a/ca"});
-        let routes = Routes::new(&[one("a", json!({}), "h", "/x"), one("a", mutual, "h", "/")]);
+        let routes = routes_of(&[one("a", json!({}), "h", "/x"), one("a", mutual, "h", "/")]);
         assert!(routes.find("h", &Path::parse("/x").unwrap()).unwrap().rule.site.is_refused());
     }
 }

@@ -1,6 +1,7 @@
-//! Accepts client connections, terminates TLS and enforces the connection limits.
+//! Accepts connections of clients and proxies, terminates TLS and enforces the connection limits.
 
 use std::convert::Infallible;
+use std::io;
 use std::net::Ipv6Addr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use kijabi_common::tasks::{self, Shutdown};
 use kijabi_net::conversation::Heard;
 use kijabi_net::shares::Shares;
 use kijabi_net::tls;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{StartHandshake, TlsAcceptor};
 
@@ -25,7 +26,11 @@ use crate::limits::{
     CONNECTIONS_MAX, DRAIN_TIMEOUT, HANDSHAKE_TIMEOUT, HEADER_BYTES_MAX, HEADER_TIMEOUT,
     HEADERS_MAX, STREAMS_MAX,
 };
+use crate::proxies;
 use crate::request_line::{BodyWasRead, Lenient};
+
+const NO_PROXY_HEADER: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n\
+    connections from this address must begin with a PROXY protocol header\n";
 
 /// The state shared by all connections.
 #[derive(Clone)]
@@ -52,10 +57,10 @@ impl Server {
     }
 
     /// Listens on all IPv4 and IPv6 addresses.
-    pub(crate) async fn listen(port: u16) -> std::io::Result<TcpListener> {
+    pub(crate) async fn listen(port: u16) -> io::Result<TcpListener> {
         match kijabi_net::listen::tcp((Ipv6Addr::UNSPECIFIED, port).into()).await {
             // Without IPv6.
-            Err(error) if error.kind() != std::io::ErrorKind::AddrInUse => {
+            Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
                 TcpListener::bind(("0.0.0.0", port)).await
             }
             listener => listener,
@@ -77,7 +82,7 @@ impl Server {
             };
             let client = client.ip().to_canonical();
             let Some(permit) = Permit::take(&self.permits, client) else { continue };
-            let (server, from) = (self.clone(), Origin { client, port, is_tls, permit });
+            let (server, from) = (self.clone(), Origin::new(client, port, is_tls, permit));
             // The connection ends by itself after the shutdown, once its requests are answered.
             tasks::spawn_isolated("ingress-connection", Shutdown::new(), async move {
                 server.connection(stream, from).await;
@@ -85,8 +90,15 @@ impl Server {
         }
     }
 
-    async fn connection(&self, mut stream: TcpStream, from: Origin) {
+    async fn connection(&self, mut stream: TcpStream, mut from: Origin) {
         let _ = stream.set_nodelay(true);
+        if proxies::is_listed(&self.forwarder.class().proxy_protocol_from, from.client) {
+            let reading = Box::pin(self.behind_proxy(&mut stream, from));
+            let Ok(Some(client)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, reading).await else {
+                return;
+            };
+            from = client;
+        }
         if !from.is_tls {
             return self.serve_http(stream, from).await;
         }
@@ -108,6 +120,30 @@ impl Server {
             Ok(Err(error)) => tracing::debug!(%error, client = %from.client, "no TLS connection"),
             Err(_) => {}
         }
+    }
+
+    /// The client that the PROXY protocol header names. `None` ends the connection.
+    async fn behind_proxy(&self, stream: &mut TcpStream, proxy: Origin) -> Option<Origin> {
+        let named = match proxies::read_header(stream).await {
+            Ok(Some(named)) => named,
+            Ok(None) => return Some(proxy),
+            Err(error) => {
+                tracing::debug!(%error, proxy = %proxy.client, "no PROXY protocol header");
+                if error.kind() == io::ErrorKind::InvalidData && !proxy.is_tls {
+                    stream.write_all(NO_PROXY_HEADER).await.ok()?;
+                    stream.shutdown().await.ok()?;
+                    // Closing with unread bytes would reset the connection, and lose the answer.
+                    tokio::io::copy(stream, &mut tokio::io::sink()).await.ok()?;
+                }
+                return None;
+            }
+        };
+        let (client, port) = (named.source.ip().to_canonical(), named.destination.port());
+        // The connection now counts for the client, which thus cannot use up the proxy's share.
+        let permit = Permit::take(&self.permits, client)?;
+        // As in ingress-nginx, a proxy that was reached at port 443 has terminated TLS.
+        let is_https = proxy.is_tls || port == 443;
+        Some(Origin { client, port, is_https, is_proxied: true, permit, ..proxy })
     }
 
     async fn serve_http<S>(&self, stream: S, from: Origin)

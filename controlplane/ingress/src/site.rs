@@ -10,7 +10,8 @@ use kube::ResourceExt as _;
 use regex::bytes::{Regex, RegexBuilder};
 
 use crate::access::Users;
-use crate::annotations::{PASSTHROUGH, SHARE_WITH, Settings};
+use crate::annotations::{SHARE_WITH, Settings};
+use crate::class::{ClassSettings, PASSTHROUGH};
 use crate::failure::Problem;
 use crate::limits::{REGEX_BYTES_MAX, REGEXES_MAX};
 use crate::metrics::Meter;
@@ -171,8 +172,8 @@ pub(crate) struct Compiled {
     pub(crate) hosts: BTreeMap<String, Vec<Arc<Rule>>>,
     pub(crate) fallback: Option<Arc<Rule>>,
     pub(crate) problems: Vec<Problem>,
-    /// Whether `ssl-passthrough` was turned on.
-    pub(crate) may_pass: bool,
+    /// The settings that it was compiled with.
+    class: Arc<ClassSettings>,
     /// The Secret that its users were read from.
     auth_secret: Option<(Key, Option<Arc<Secret>>)>,
 }
@@ -182,12 +183,10 @@ impl Compiled {
         ingress: Arc<Ingress>,
         secrets: &Cache<Secret>,
         meter: Arc<Meter>,
-        may_pass: bool,
+        class: Arc<ClassSettings>,
     ) -> Self {
-        let key = Key::of(&*ingress);
-        let mut settings = Settings::parse(ingress.annotations());
-        let has_tls = ingress.spec.iter().flat_map(|it| &it.tls).any(|it| !it.is_empty());
-        settings.force_ssl_redirect |= settings.ssl_redirect && has_tls;
+        let (key, may_pass) = (Key::of(&*ingress), class.allows_passthrough);
+        let mut settings = settings_of(&ingress, &class);
         let auth_secret = settings.auth_secret.as_deref().map(|name| {
             let (namespace, name) = name.split_once('/').unwrap_or((&key.namespace, name));
             let secret = Key::new(namespace, name);
@@ -238,21 +237,40 @@ impl Compiled {
         }
         let fallback = spec.and_then(|spec| spec.default_backend.as_ref());
         let fallback = fallback.map(|backend| rule((Pattern::default(), backend)));
-        let problems = problems(&site, hosts.values().flatten().chain(&fallback));
-        Self { ingress, site, hosts, fallback, problems, may_pass, auth_secret }
+        let problems = problems(&site, &class, hosts.values().flatten().chain(&fallback));
+        Self { ingress, site, hosts, fallback, problems, class, auth_secret }
     }
 
     /// Whether compiling again would give the same.
-    pub(crate) fn is_current(&self, ingress: &Arc<Ingress>, secrets: &Cache<Secret>) -> bool {
+    pub(crate) fn is_current(
+        &self,
+        ingress: &Arc<Ingress>,
+        secrets: &Cache<Secret>,
+        class: &Arc<ClassSettings>,
+    ) -> bool {
         let is_same = |(key, read): &(Key, Option<Arc<Secret>>)| {
             secrets.get(key).as_ref().map(Arc::as_ptr) == read.as_ref().map(Arc::as_ptr)
         };
-        Arc::ptr_eq(&self.ingress, ingress) && self.auth_secret.as_ref().is_none_or(is_same)
+        Arc::ptr_eq(&self.ingress, ingress)
+            && Arc::ptr_eq(&self.class, class)
+            && self.auth_secret.as_ref().is_none_or(is_same)
     }
 
     pub(crate) fn shared_with(&self) -> Option<&String> {
         self.ingress.annotations().get(SHARE_WITH)
     }
+}
+
+fn settings_of(ingress: &Ingress, class: &ClassSettings) -> Settings {
+    let mut settings = Settings::parse(&class.with_defaults(ingress.annotations()));
+    let has_tls = ingress.spec.iter().flat_map(|it| &it.tls).any(|it| !it.is_empty());
+    settings.force_ssl_redirect |= settings.ssl_redirect && has_tls;
+    // They would be checked against the proxy's address, and might admit all of its clients.
+    if class.has_invalid_proxies && !(settings.allowed.is_empty() && settings.denied.is_empty()) {
+        let why = "it has source ranges, and the IngressClass has an invalid list of proxies";
+        settings.refusals.push(why.to_owned());
+    }
+    settings
 }
 
 /// The backend may rely on client certificates, so this never falls back to terminating TLS.
@@ -270,7 +288,11 @@ fn check_passthrough(settings: &mut Settings, may_pass: bool, has_roots: bool) {
     settings.refuses_hosts = true;
 }
 
-fn problems<'a>(site: &Site, rules: impl Iterator<Item = &'a Arc<Rule>>) -> Vec<Problem> {
+fn problems<'a>(
+    site: &Site,
+    class: &ClassSettings,
+    rules: impl Iterator<Item = &'a Arc<Rule>>,
+) -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut list = |reason, intro: &str, items: &[String]| {
         if !items.is_empty() {
@@ -287,6 +309,7 @@ fn problems<'a>(site: &Site, rules: impl Iterator<Item = &'a Arc<Rule>>) -> Vec<
         list("Refused", "Not served", &["canary Ingresses are not supported".to_owned()]);
     }
     list("IgnoredAnnotations", "These annotations have no effect", &settings.ignored);
+    list("BadClass", "These annotations of IngressClasses have no effect", &class.ignored);
     if let Some(users) = &site.users {
         list("UnusablePassword", "Some users cannot log in", &users.unusable);
     }

@@ -168,7 +168,7 @@ fn variable(name: &str) -> Option<Part> {
         "request_uri" => Part::Uri,
         "escaped_request_uri" => Part::EscapedUri,
         "request_method" => Part::Method,
-        // A client's own X-Forwarded-For is not trusted.
+        // What precedes the client in X-Forwarded-For is not trusted.
         "remote_addr" | "proxy_add_x_forwarded_for" => Part::Client,
         "msec" => Part::Time,
         "namespace" => Part::Namespace,

@@ -54,3 +54,19 @@ pub const RESTARTS_ALL_CONTAINERS: &str = "RestartAllContainersOnContainerExits"
 /// An annotation with a CRD's UID, once its objects are gone. It tells the garbage collector that
 /// the finalizer was not removed by force.
 pub const EMPTIED: &str = "kijabi.io/emptied";
+
+/// Annotations of the built-in ingress controller's class.
+pub mod ingress {
+    /// The addresses of the proxies whose `X-Forwarded-*` headers are believed.
+    pub const FORWARDED_HEADERS_FROM: &str = "kijabi.io/forwarded-headers-from";
+    /// The addresses of the proxies that speak the PROXY protocol.
+    pub const PROXY_PROTOCOL_FROM: &str = "kijabi.io/proxy-protocol-from";
+    /// The default of ingress-nginx's annotation `ssl-redirect`.
+    pub const SSL_REDIRECT: &str = "kijabi.io/ssl-redirect";
+    /// The default of ingress-nginx's annotation `force-ssl-redirect`.
+    pub const FORCE_SSL_REDIRECT: &str = "kijabi.io/force-ssl-redirect";
+    /// The namespaces, or `*`, that may use all hosts. It can also be on an Ingress or a Service.
+    pub const SHARE_WITH: &str = "kijabi.io/share-with";
+    /// The controller's record of which namespace had a host first, where ages say otherwise.
+    pub const HOST_CLAIMS: &str = "kijabi.io/host-claims";
+}

@@ -54,7 +54,12 @@ impl Forwarder {
         auth: &ExternalAuth,
         mut parts: Parts,
     ) -> Answer {
-        let from = Origin { is_tls: auth.is_tls, ..asked.from.clone() };
+        let from = Origin {
+            is_tls: auth.is_tls,
+            is_https: auth.is_tls,
+            forwarded_host: None,
+            ..asked.from.clone()
+        };
         // The client has chosen this name, so it is never resolved.
         let Some(host) = &auth.host else {
             return self.ask_own(&asked.host.name, &from, parts).await;

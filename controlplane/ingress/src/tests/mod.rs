@@ -1,7 +1,10 @@
 //! Requests through the whole controller to servers on this machine.
 
+mod class;
 mod faults;
 mod framing;
+mod haproxy;
+mod proxies;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -15,6 +18,7 @@ use hyper::client::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::networking::v1::IngressClass;
 use kijabi_client::{Cache, Key};
 use kijabi_common::tasks::{self, Shutdown};
 use serde_json::{Value, json};
@@ -23,6 +27,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::backends::Backends;
 use crate::certificates::Certificates;
+use crate::claims::Claims;
+use crate::class::ClassSettings;
 use crate::forward::Forwarder;
 use crate::metrics::Meter;
 use crate::routes::Routes;
@@ -31,7 +37,17 @@ use crate::site::Compiled;
 
 pub(crate) fn compiled(ingress: Value, secrets: &Cache<Secret>) -> Arc<Compiled> {
     let ingress = Arc::new(serde_json::from_value(ingress).unwrap());
-    Arc::new(Compiled::new(ingress, secrets, Meter::new(Key::new("a", "test")), false))
+    Arc::new(Compiled::new(ingress, secrets, Meter::new(Key::new("a", "test")), Arc::default()))
+}
+
+/// The routes of a controller that has just started, with a class that has no settings.
+pub(crate) fn routes_of(all: &[Arc<Compiled>]) -> Routes {
+    Routes::new(all, &Claims::default().next(all, None), Arc::default())
+}
+
+fn class_with(annotations: Value) -> Arc<IngressClass> {
+    serde_json::from_value(json!({"metadata": {"name": "kijabi", "annotations": annotations}}))
+        .unwrap()
 }
 
 /// A backend that describes the request it got, and echoes after an upgrade.
@@ -69,6 +85,10 @@ async fn echo(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, I
     }
     let headers = request.headers();
     let header = |name: &str| headers.get(name).map_or("-", |it| it.to_str().unwrap()).to_owned();
+    if request.uri().path() == "/front" {
+        let told = ["x-forwarded-host", "x-forwarded-port"].map(header).join(" ");
+        return Ok(Response::new(Full::new(told.into())));
+    }
     let names =
         ["host", "x-forwarded-for", "x-forwarded-proto", "x-secret", "x_real_ip", "forwarded"];
     let told = names.map(header).join(" ");
@@ -88,6 +108,17 @@ async fn annotated(
     endpoints: &[SocketAddr],
     path: &str,
     annotations: &[(&str, &str)],
+    shutdown: &Shutdown,
+) -> SocketAddr {
+    of_class(endpoints, path, annotations, &class_with(json!({})), shutdown).await
+}
+
+/// The same with the settings of a class.
+async fn of_class(
+    endpoints: &[SocketAddr],
+    path: &str,
+    annotations: &[(&str, &str)],
+    class: &Arc<IngressClass>,
     shutdown: &Shutdown,
 ) -> SocketAddr {
     let backends = Backends::new();
@@ -115,7 +146,11 @@ async fn annotated(
     secrets.upsert(serde_json::from_value(users).unwrap());
     let certificates = Certificates::new().unwrap();
     let forwarder = Arc::new(Forwarder::new(backends, certificates.clone(), 443, shutdown.clone()));
-    forwarder.follow(Routes::new(&[compiled(ingress, &secrets)]));
+    let class = Arc::new(ClassSettings::read(std::slice::from_ref(class)));
+    let (ingress, meter) =
+        (serde_json::from_value(ingress).unwrap(), Meter::new(Key::new("a", "test")));
+    let all = [Arc::new(Compiled::new(ingress, &secrets, meter, class.clone()))];
+    forwarder.follow(Routes::new(&all, &Claims::default().next(&all, None), class));
     let server = Server::new(forwarder, certificates, shutdown.clone());
     let listener = Server::listen(0).await.unwrap();
     let address = local(&listener);

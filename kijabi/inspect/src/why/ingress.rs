@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use kijabi_model::look::Look as _;
 use kijabi_model::well_known::INGRESS_CLASS;
+use kijabi_model::well_known::ingress::HOST_CLAIMS;
 use serde_json::Value;
 
 use super::{Diagnosis, Exemption, Facts, Reason, all_of, is_recent, service, written};
@@ -58,7 +59,7 @@ pub(super) fn explain(
             .not_examined(&format!("whether path {path} is matched as a pattern or literally"));
     }
     certificates(facts, ingress, &mut diagnosis);
-    check_conflicts(facts, ingress, &mut diagnosis);
+    check_conflicts(facts, catalog, ingress, &mut diagnosis);
     for event in facts.events(ingress).iter().filter(|it| it["type"] == "Warning") {
         match objects::event_time(event) >= written(ingress, false) {
             true if REFUSALS.contains(&event.text("reason")) => {
@@ -112,7 +113,7 @@ fn class_of(ingress: &Value) -> &str {
 }
 
 /// Reports older Ingresses that claim one of its paths or, from another namespace, one of its hosts.
-fn check_conflicts(facts: &Facts, ingress: &Value, diagnosis: &mut Diagnosis) {
+fn check_conflicts(facts: &Facts, catalog: &Catalog, ingress: &Value, diagnosis: &mut Diagnosis) {
     const ALL: &str = "/apis/networking.k8s.io/v1/ingresses";
     let Ok(all) = facts.select(ALL, &[]) else {
         return diagnosis.not_examined("whether another namespace has its hosts");
@@ -120,14 +121,20 @@ fn check_conflicts(facts: &Facts, ingress: &Value, diagnosis: &mut Diagnosis) {
     let rank = |it| ["creationTimestamp", "namespace", "name"].map(|field| meta(it, field));
     let is_canary = ingress["metadata"]["annotations"].has("nginx.ingress.kubernetes.io/canary");
     let is_rival = |it| !is_canary && class_of(it) == class_of(ingress) && rank(it) < rank(ingress);
+    let claims = host_claims(facts, catalog);
+    let was_first = |host: &str| {
+        claims[host][0]
+            .as_object()
+            .is_some_and(|it| it.values().any(|it| it == meta(ingress, "namespace")))
+    };
     for other in all.into_iter().filter(|it| is_rival(*it)) {
         let (name, namespace) = (meta(other, "name"), meta(other, "namespace"));
         for (host, path) in routes(ingress) {
             let is_same =
                 |it: &Value| it["path"] == path["path"] && it["pathType"] == path["pathType"];
             let is_foreign = namespace != meta(ingress, "namespace");
-            if routes(other).any(|it| it.0 == host && is_same(it.1) && (is_foreign || it.1 != path))
-            {
+            let loses = |it: &Value| if is_foreign { !was_first(host) } else { it != path };
+            if routes(other).any(|it| it.0 == host && is_same(it.1) && loses(it.1)) {
                 diagnosis.fault(Reason::new(format!(
                     "the older ingress/{name} in namespace {namespace} has {host}{}, too",
                     path.text("path")
@@ -139,6 +146,13 @@ fn check_conflicts(facts: &Facts, ingress: &Value, diagnosis: &mut Diagnosis) {
             }
         }
     }
+}
+
+/// The built-in controller's record of the hosts that do not go to the oldest Ingress.
+fn host_claims(facts: &Facts, catalog: &Catalog) -> Value {
+    let classes = all_of(facts, catalog, CLASSES, "").unwrap_or_default();
+    let mut texts = classes.iter().map(|it| it.1["metadata"]["annotations"].text(HOST_CLAIMS));
+    texts.find_map(|it| serde_json::from_str(it).ok()).unwrap_or_default()
 }
 
 fn controller(
