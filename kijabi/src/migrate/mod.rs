@@ -5,6 +5,7 @@
 
 mod arguments;
 mod compare;
+mod ingress_nginx;
 mod k3s;
 mod k3s_config;
 mod kubeadm;
@@ -32,6 +33,7 @@ use crate::machine::{encryption, layout, sealed};
 use crate::process::say;
 
 pub(crate) use compare::compare;
+pub(crate) use ingress_nginx::take_ingress_settings;
 pub(crate) use k3s::release_nodes;
 
 /// The SAN that every API server certificate has, followed by the cluster domain.

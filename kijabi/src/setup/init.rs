@@ -24,6 +24,7 @@ use crate::machine::api::{ready, until, wait_for_api};
 use crate::machine::applied::Applied;
 use crate::machine::backup_location::Location;
 use crate::machine::configuration::Configuration;
+use crate::machine::ingress::IngressPorts;
 use crate::machine::node_flags::CONTROL_PLANE_TAINT;
 use crate::machine::sealed::CertificateKey;
 use crate::machine::settings::{ControlPlane, Settings};
@@ -104,6 +105,11 @@ async fn populate(
         say(format_args!(
             "[takeover] do not run k3s' uninstall scripts: they delete the data of local-path volumes"
         ));
+    }
+    let has_ingress =
+        settings.disable.ingress_ports(settings.plane()?.ingress_ports) != IngressPorts(0, 0);
+    if has_ingress && (args.from_k3s.is_some() || args.from_kubeadm.is_some()) {
+        takeover::take_ingress_settings(client, data).await;
     }
     if let Some(saved) = &settings.restored_from {
         let saved = saved.parse().context("the time of the backup")?;

@@ -13,6 +13,7 @@ from harness import Api, eventually
 from harness.csi import field
 from harness.lab import run
 from harness.machines import ip
+from harness.objects import named
 from harness.servers import Servers, stop
 
 ROBOT, ISSUER = "system:serviceaccount:default:robot", "https://kubernetes.default.svc.cluster.local"
@@ -151,6 +152,30 @@ def test_from_kubeadm(cluster, old):
     assert (header["alg"], header["kid"]) == ("RS256", api.get("/openid/v1/jwks")["keys"][0]["kid"])
     api.secrets.delete("token")
     eventually(lambda: [api.as_user(it).code("/api") for it in (bound, legacy)] == [200, 401])
+    check_ingress_nginx(api, lambda: machine.run(machine.setup_command(f"kijabi init --from-kubeadm={old.directory}")))
+
+
+def check_ingress_nginx(api, migrate_again):
+    """Its settings are taken once, and not from a tenant who only uses its labels."""
+    labels = {"app.kubernetes.io/name": "ingress-nginx"}
+    for namespace, proxies in [("edge", "192.0.2.0/28"), ("tenant", "198.51.100.1")]:
+        api.namespaces.create(named(namespace))
+        data = {"use-proxy-protocol": "true", "proxy-real-ip-cidr": proxies, "global-auth-url": "http://sso"}
+        api.within(namespace).configmaps.create(named("controller", data=data))
+        main = {"name": "main", "image": "none", "args": ["--configmap=$(POD_NAMESPACE)/controller"]}
+        template = {"metadata": {"labels": labels}, "spec": {"containers": [main]}}
+        spec = {"replicas": 0, "selector": {"matchLabels": labels}, "template": template}
+        api.within(namespace).deployments.create({"metadata": {"name": "nginx", "labels": labels}, "spec": spec})
+    binding = {"metadata": {"name": "nginx", "labels": labels}, "roleRef": {"kind": "ClusterRole", "name": "view"}}
+    api.clusterrolebindings.create(binding | {"subjects": [{"kind": "ServiceAccount", "name": "nginx", "namespace": "edge"}]})
+
+    assert "does not get these settings of ingress-nginx: global-auth-url" in migrate_again()
+    taken = api.ingressclasses.get("kijabi")["metadata"]["annotations"]
+    names = ["proxy-protocol-from", "ssl-redirect", "share-with"]
+    assert [taken[f"kijabi.io/{it}"] for it in names] == ["192.0.2.0/28", "true", "*"]
+    api.ingressclasses.patch("kijabi", {"metadata": {"annotations": {"kijabi.io/share-with": None}}})
+    migrate_again()
+    assert "kijabi.io/share-with" not in api.ingressclasses.get("kijabi")["metadata"]["annotations"]
 
 
 def test_from_k3s(cluster, old):
