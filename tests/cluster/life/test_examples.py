@@ -40,6 +40,14 @@ def test_ingress(cluster, master):
     paste(master, example("ingress.md", "sh", "share-with"))
     eventually(lambda: "payments/pay" in paste(master, f"{curl} https://shop.example/pay"))
 
+    paste(master, "kubectl create namespace authentik")
+    paste(master, "kubectl -n authentik create ingress sso --rule='shop.example/sso*=sso:80'")
+    for text in ("share-with=authentik", "forwarded-headers-from", "kijabi.io/ssl-redirect"):
+        paste(master, example("ingress.md", "sh", text))
+    eventually(lambda: "authentik/sso" in paste(master, f"{curl} https://shop.example/sso"))
+    paste(master, "kubectl create ingress blog --rule='blog.example/*=web:80,tls'")
+    eventually(lambda: " 308" in paste(master, f"{curl} http://blog.example"))
+
 
 def test_storage_and_scheduling(cluster, master):
     master.file("scheduler.yaml").write_text(example("scheduling.md", "yaml"))

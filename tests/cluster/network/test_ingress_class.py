@@ -1,6 +1,7 @@
 """Which Ingresses the built-in controller serves. Each cluster has a network namespace of its own."""
 
 import socket
+import subprocess
 
 import pytest
 import requests
@@ -30,10 +31,15 @@ def create_ingress(api, name, annotations=None, **spec):
     return api.ingresses.create({"metadata": {"name": name, "annotations": annotations}, "spec": spec})
 
 
-def status_of(name):
+def ask(name, path="/", headers=None):
+    headers = {"Host": f"{name}.example"} | (headers or {})
     with requests.Session() as session:
         session.trust_env = False
-        return session.get("http://127.0.0.1", headers={"Host": f"{name}.example"}, timeout=60).status_code
+        return session.get(f"http://127.0.0.1{path}", headers=headers, timeout=60, allow_redirects=False)
+
+
+def status_of(name):
+    return ask(name).status_code
 
 
 def test_only_ingresses_of_its_own_classes_are_served():
@@ -63,10 +69,56 @@ def test_only_ingresses_of_its_own_classes_are_served():
         api.ingresses.patch("defaulted", {"spec": {"ingressClassName": "other"}})
         eventually(lambda: status_of("defaulted") == UNKNOWN)
 
-        create_ingress(api, "k3s", ingressClassName="traefik")
-        eventually(lambda: "kijabi/ingress" in warnings(api, "k3s", "UnknownClass"))
-        api.ingressclasses.create(named("traefik", spec={"controller": "kijabi/ingress"}))
-        eventually(lambda: status_of("k3s") == SERVED)
+
+def test_a_missing_class_is_reported_with_the_command_that_creates_it(tmp_path):
+    with hollow_cluster(1, directory=tmp_path) as api:
+        api.ingressclasses.wait("kijabi")
+        create_ingress(api, "odd", {"kubernetes.io/ingress.class": "x'; false '"})
+        assert "kubectl" not in eventually(lambda: warnings(api, "odd", "UnknownClass"))
+        create_ingress(api, "chart", ingressClassName="nginx")
+        command = eventually(lambda: warnings(api, "chart", "UnknownClass")).partition("serve it: ")[2]
+        subprocess.run(f"{command} --kubeconfig={tmp_path}/admin.conf", shell=True, check=True)
+        eventually(lambda: status_of("chart") == SERVED)
+
+
+def test_a_host_stays_with_its_namespace_through_a_restart(tmp_path):
+    def check():
+        assert eventually(lambda: [ask("wiki", "/sign-in")])[0].text.startswith("the Service wiki/empty")
+
+    with hollow_cluster(1, directory=tmp_path) as api:
+        api.ingressclasses.wait("kijabi")
+        api.namespaces.create(named("wiki"))
+        # It is the older one, and in the same second it sorts first.
+        [rule] = create_ingress(api, "outpost", ingressClassName="kijabi")["spec"]["rules"]
+        create_ingress(api.within("wiki"), "wiki", ingressClassName="kijabi")
+        api.within("wiki").ingresses.wait("wiki", has_address)
+        rule["http"]["paths"][0]["path"] = "/sign-in"
+        api.ingresses.patch("outpost", {"spec": {"rules": [rule | {"host": "wiki.example"}]}})
+        eventually(lambda: "wiki.example" in warnings(api, "outpost", "HostTaken"))
+        check()
+        api.ingressclasses.wait("kijabi", lambda it: "kijabi.io/host-claims" in it["metadata"]["annotations"])
+    with hollow_cluster(1, directory=tmp_path) as api:
+        check()
+        api.ingressclasses.patch("kijabi", {"metadata": {"annotations": {"kijabi.io/share-with": "default"}}})
+        eventually(lambda: "default/empty" in ask("wiki", "/sign-in").text)
+        assert "wiki/empty" in ask("wiki").text
+
+
+def test_settings_of_the_class_take_effect_while_it_runs():
+    def annotate(name, value):
+        api.ingressclasses.patch("kijabi", {"metadata": {"annotations": {f"kijabi.io/{name}": value}}})
+
+    with hollow_cluster(1) as api:
+        api.ingressclasses.wait("kijabi")
+        create_ingress(api, "site", ingressClassName="kijabi")
+        annotate("force-ssl-redirect", "true")
+        secure = {"X-Forwarded-Proto": "https"}
+        eventually(lambda: ask("site", headers=secure).status_code == 308)
+        annotate("forwarded-headers-from", "127.0.0.1")
+        eventually(lambda: ask("site", headers=secure).status_code == SERVED)
+        annotate("forwarded-headers-from", "localhost")
+        eventually(lambda: "neither an address nor a CIDR" in warnings(api, "site", "BadClass"))
+        assert ask("site", headers=secure).status_code == 308
 
 
 def test_the_controller_can_be_turned_off():
