@@ -12,8 +12,6 @@ use super::{PodError, Shared, http};
 use crate::downward::DownwardContext;
 use crate::events::EventType;
 
-/// Time for an HTTP hook.
-const HTTP_HOOK_MAX: Duration = Duration::from_secs(30);
 /// Effectively unlimited: only the pod's termination should interrupt a postStart hook.
 const POST_START_MAX: Duration = Duration::from_secs(24 * 3_600);
 
@@ -103,7 +101,7 @@ impl Shared {
         if let Some(get) = &hook.http_get {
             let request = http::Request::new(get, wanted, ip)?;
             // As in the kubelet, any response counts as delivery, whatever its status code.
-            return http::get(&request, time_limit.min(HTTP_HOOK_MAX)).await.map(drop);
+            return http::get(&request, time_limit).await.map(drop);
         }
         if let Some(sleep) = &hook.sleep {
             tokio::time::sleep(Duration::from_secs(sleep.seconds.max(0) as u64)).await;

@@ -28,7 +28,7 @@ pub enum SyncStep {
         /// Its number, from 0.
         attempt: u32,
     },
-    /// Stop a sandbox and its containers.
+    /// Stop a sandbox's containers gracefully, and then the sandbox.
     StopSandbox {
         /// The sandbox's ID.
         id: String,
@@ -212,18 +212,12 @@ pub fn finished(view: View<'_>) -> bool {
 
 /// A finished pod keeps its dead containers, for their logs; the rest is stopped.
 pub(super) fn stop_all(observed: &Observed) -> Vec<SyncStep> {
-    let mut steps = Vec::new();
-    for container in observed.containers.iter().filter(|it| it.state == RunState::Running) {
-        steps.push(SyncStep::Kill {
-            id: container.id.clone(),
-            name: container.name.clone(),
-            message: format!("Stopping container {}", container.name),
-        });
-    }
-    for sandbox in observed.sandboxes.iter().filter(|it| it.ready) {
-        steps.push(SyncStep::StopSandbox { id: sandbox.id.clone() });
-    }
-    steps
+    let running = || observed.containers.iter().filter(|it| it.state == RunState::Running);
+    let live = observed
+        .sandboxes
+        .iter()
+        .filter(|it| it.ready || running().any(|run| run.sandbox == it.id));
+    live.map(|it| SyncStep::StopSandbox { id: it.id.clone() }).collect()
 }
 
 fn new_sandbox(view: View<'_>, plan: &mut Plan) {

@@ -142,7 +142,8 @@ fn each_pod_state_yields_the_next_sync_actions() {
         (&sidecar, "s0+ proxy/0=run", "start two/0"),
         (&sidecar, "s0+ proxy/0=exit0 two/0=exit0 web/0=run", "start proxy/1"),
         (&sidecar, "s0+ proxy/0=run two/0=exit0", "start web/0"),
-        (&sidecar, "s0+ proxy/0=run two/0=exit0 web/0=exit0", "kill proxy0, stop s0, finished"),
+        (&sidecar, "s0+ proxy/0=run two/0=exit0 web/0=exit0", "stop s0, finished"),
+        (&sidecar, "s0- proxy/0=run two/0=exit0 web/0=exit0", "stop s0, finished"),
     ];
     for (pod, words, wanted) in cases {
         assert_eq!(planned(pod, words, &Local::default()), *wanted, "{words}");
@@ -218,7 +219,7 @@ fn an_ephemeral_container_runs_once_and_nobody_waits_for_it() {
         ("s0+ web/0=run look/0=run", ""),
         ("s0+ web/0=run look/0=exit1", ""),
         ("s0- s1+ web/0=run@s1 look/0=lost@s0", ""),
-        ("s0+ web/0=exit0 look/0=run", "kill look0, stop s0, finished"),
+        ("s0+ web/0=exit0 look/0=run", "stop s0, finished"),
     ] {
         assert_eq!(planned(&pod, words, &Local::default()), wanted, "{words}");
     }

@@ -120,9 +120,7 @@ impl Job {
                         Some(if made.is_ok() { 0 } else { now() + RETRY_MILLIS });
                     made
                 }
-                SyncStep::StopSandbox { id } => {
-                    runtime.stop_sandbox(id).await.map_err(refused("KillPodSandboxError"))
-                }
+                SyncStep::StopSandbox { id } => self.stop_sandbox(id).await,
                 SyncStep::RemoveSandbox { id } => {
                     runtime.remove_sandbox(id).await.map_err(refused("RemoveSandboxError"))
                 }
@@ -178,8 +176,21 @@ impl Job {
         let grace = wanted
             .and_then(|it| failed_probe(it, id, &self.local)?.termination_grace_period_seconds)
             .map_or(grace_of(pod), |it| Duration::from_secs(it.max(0) as u64));
-        let stop = Box::pin(shared.stop_container(uid, pod, id, name, grace));
+        let stop =
+            Box::pin(shared.stop_container(uid, pod, id, name, grace, std::future::ready(())));
         self.unless_canceled(stop).await?.map_err(refused("KillContainerError"))
+    }
+
+    /// The runtime would kill the sandbox's containers at once, so they are stopped first.
+    async fn stop_sandbox(&self, id: &str) -> Result<(), PodError> {
+        let (Launcher { shared, uid, .. }, pod) = (&self.launcher, &self.pod);
+        let inside = self.observed.containers.iter().filter(|it| it.sandbox == id);
+        let inside: Vec<_> = inside.cloned().collect();
+        let stop = Box::pin(shared.stop_containers(uid, pod, &inside, grace_of(pod)));
+        if let Err(error) = self.unless_canceled(stop).await? {
+            tracing::warn!(pod = %uid, %error, "a container is killed with its sandbox");
+        }
+        shared.runtime.stop_sandbox(id).await.map_err(refused("KillPodSandboxError"))
     }
 
     /// A container that cannot be started is no error here: that goes into `outcome`.

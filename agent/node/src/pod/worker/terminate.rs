@@ -109,7 +109,8 @@ impl Worker {
         let observed = self.observe(pod).await?;
         self.sync_probes(pod, &observed, true);
         let (shared, uid) = (self.shared.clone(), self.uid.clone());
-        let mut stopping = std::pin::pin!(shared.stop_containers(&uid, pod, &observed, grace));
+        let mut stopping =
+            std::pin::pin!(shared.stop_containers(&uid, pod, &observed.containers, grace));
         // What has come since `update` was read still counts as new here.
         let mut updates = self.updates.clone();
         let mut reported = self.reporter.writer.is_idle();
