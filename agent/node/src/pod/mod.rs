@@ -5,6 +5,7 @@
 //! a worker.
 
 mod admit;
+mod attempts;
 pub mod backoff;
 pub(crate) mod canary;
 mod confinement;

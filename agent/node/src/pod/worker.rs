@@ -18,6 +18,7 @@ use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::admit::Rejection;
+use super::attempts::Attempts;
 use super::backoff::go_duration;
 use super::executor::{AFTER_FAILURE, Batch, Executor, changes_sandbox};
 use super::launcher::Launcher;
@@ -47,6 +48,7 @@ pub(super) struct Worker {
     updates: watch::Receiver<Update>,
     wakeup: Arc<Notify>,
     local: Local,
+    attempts: Attempts,
     executor: Executor,
     reporter: Reporter,
     probes: Probes,
@@ -82,6 +84,7 @@ impl Worker {
             updates,
             wakeup,
             local: Local::default(),
+            attempts: Attempts::default(),
             executor: Executor::default(),
             probes: Probes::default(),
             mounter: None,
@@ -167,6 +170,7 @@ impl Worker {
         self.sync_probes(pod, &observed, false);
         self.resolve_handler(pod, &observed);
         self.actuate(pod, &observed).await;
+        self.attempts.forget_outdated(pod, &mut self.local);
         let mut plan =
             plan::plan(View { pod, observed: &observed, local: &self.local, now: now() });
         if (plan.finished || changes_sandbox(&plan.steps)) && !self.executor.is_idle() {
@@ -229,6 +233,7 @@ impl Worker {
     ) -> Option<Duration> {
         let launcher = self.launcher();
         self.executor.begin(batches, observed, |batch| {
+            self.attempts.note(pod, &batch.steps);
             Job::new(launcher.clone(), pod, observed, &mut self.local, &batch.steps)
         })
     }
