@@ -90,14 +90,17 @@ pub(super) fn port(port: &IntOrString, wanted: &ApiContainer) -> Result<u16, Str
 pub(super) struct Answer {
     pub(super) status: u16,
     pub(super) body: String,
+    /// False if the time ran out while the body was being read.
+    pub(super) is_complete: bool,
     location: Option<String>,
 }
 
 /// Sends the request. `time_limit` includes redirects.
 pub(super) async fn get(request: &Request, time_limit: Duration) -> Result<Answer, String> {
     let late = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
-    let answer = tokio::time::timeout(time_limit, follow(request.clone())).await;
-    answer.unwrap_or_else(|_| Err(late.to_owned())).map_err(|error| {
+    let mut head = None;
+    let answer = tokio::time::timeout(time_limit, follow(request.clone(), &mut head)).await;
+    answer.unwrap_or_else(|_| head.ok_or_else(|| late.to_owned())).map_err(|error| {
         let scheme = if request.tls { "https" } else { "http" };
         let Request { host, port, path, .. } = request;
         format!("Get \"{scheme}://{}{path}\": {error}", host_port(host, port))
@@ -105,9 +108,11 @@ pub(super) async fn get(request: &Request, time_limit: Duration) -> Result<Answe
 }
 
 /// Follows redirects on the same host. One that leads elsewhere is returned as the answer.
-async fn follow(mut request: Request) -> Result<Answer, String> {
+/// `head` has the answer whose body is being read.
+async fn follow(mut request: Request, head: &mut Option<Answer>) -> Result<Answer, String> {
     for _ in 0..PROBE_REDIRECTS_MAX {
-        let answer = exchange(&request).await?;
+        let answer = exchange(&request, head).await?;
+        *head = None;
         let location =
             answer.location.as_deref().filter(|_| matches!(answer.status, 301..=303 | 307 | 308));
         match location.and_then(|it| request.redirected(it)) {
@@ -118,19 +123,19 @@ async fn follow(mut request: Request) -> Result<Answer, String> {
     Err(format!("stopped after {PROBE_REDIRECTS_MAX} redirects"))
 }
 
-async fn exchange(request: &Request) -> Result<Answer, String> {
+async fn exchange(request: &Request, head: &mut Option<Answer>) -> Result<Answer, String> {
     let Request { host, port, .. } = request;
     let stream = TcpStream::connect((host.as_str(), *port)).await.map_err(|error| {
         format!("dial tcp {}: connect: {}", host_port(host, port), go_errno(&error))
     })?;
     if !request.tls {
-        return send_over(request, TokioIo::new(stream)).await;
+        return send_over(request, TokioIo::new(stream), head).await;
     }
     let name = ServerName::try_from(host.clone()).map_err(|error| error.to_string())?;
     let config = tls::client(Trust::Anyone, None, &[]).map_err(|error| error.to_string())?;
     let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
     let stream = connector.connect(name, stream).await.map_err(|error| error.to_string())?;
-    send_over(request, TokioIo::new(stream)).await
+    send_over(request, TokioIo::new(stream), head).await
 }
 
 /// A connection error in Go's words, which are what users know from events.
@@ -143,7 +148,11 @@ pub(super) fn go_errno(error: &std::io::Error) -> String {
     }
 }
 
-async fn send_over<S>(request: &Request, stream: S) -> Result<Answer, String>
+async fn send_over<S>(
+    request: &Request,
+    stream: S,
+    head: &mut Option<Answer>,
+) -> Result<Answer, String>
 where
     S: hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
 {
@@ -179,6 +188,8 @@ where
         let status = answer.status().as_u16();
         let location =
             answer.headers().get("location").and_then(|it| it.to_str().ok()).map(str::to_owned);
+        let head =
+            head.insert(Answer { status, location, body: String::new(), is_complete: false });
         let mut body = answer.into_body();
         let mut bytes = Vec::new();
         while bytes.len() < PROBE_BODY_BYTES {
@@ -188,7 +199,8 @@ where
             }
         }
         bytes.truncate(PROBE_BODY_BYTES);
-        Ok(Answer { status, location, body: String::from_utf8_lossy(&bytes).into_owned() })
+        let body = String::from_utf8_lossy(&bytes).into_owned();
+        Ok(Answer { body, is_complete: true, ..head.clone() })
     };
     // The connection is driven here, so that nothing of it outlives the request.
     let mut connection = std::pin::pin!(connection);
@@ -205,6 +217,27 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_late_body_differs_from_a_late_answer() {
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = IntOrString::Int(listener.local_addr().unwrap().port().into());
+        let action = HTTPGetAction { port, ..HTTPGetAction::default() };
+        let request = Request::new(&action, &ApiContainer::default(), "127.0.0.1").unwrap();
+        let whole = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
+        for (missing, is_complete) in [(0, Some(true)), (1, Some(false)), (3, None)] {
+            let serve = async {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                stream.read_u8().await.unwrap();
+                stream.write_all(&whole.as_bytes()[..whole.len() - missing]).await.unwrap();
+                stream
+            };
+            let (answer, _open) = tokio::join!(get(&request, Duration::from_secs(3)), serve);
+            assert_eq!(answer.ok().map(|it| it.is_complete), is_complete, "{missing}");
+        }
+    }
 
     #[test]
     fn ports_are_found_by_number_and_by_name() {

@@ -16,11 +16,14 @@ use tokio::task::JoinHandle;
 
 use super::{Local, Shared, env, http};
 use crate::events::EventType;
+use crate::limits::{RELIST_EVERY, RESYNC_EVERY};
 use crate::pod_spec::{app_containers, init_containers, is_sidecar};
 use crate::runtime::{Observed, RunState, RuntimeError};
 
 /// The capacity of the result channel.
 const RESULTS_MAX: usize = 64;
+const LATE_BODY: &str =
+    "context deadline exceeded (Client.Timeout or context cancellation while reading body)";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ProbeKind {
@@ -146,7 +149,9 @@ impl Probes {
                     ip,
                 };
                 let age = running_time(run.started_at);
-                self.tasks.insert(key, kijabi_common::tasks::spawn("probe", prober.run(age)));
+                let was_ready = kind == ProbeKind::Readiness && local.is_ready(wanted, &run.id);
+                let probing = prober.run(age, was_ready.then_some(true));
+                self.tasks.insert(key, kijabi_common::tasks::spawn("probe", probing));
             }
         }
     }
@@ -195,7 +200,8 @@ struct Prober {
 }
 
 impl Prober {
-    async fn run(self, age: Duration) {
+    /// `verdict` is what the pod's status shows already.
+    async fn run(self, age: Duration, mut verdict: Option<bool>) {
         let seconds = |value: Option<i32>, default: u64| {
             Duration::from_secs(value.filter(|it| *it > 0).map_or(default, |it| it as u64))
         };
@@ -214,7 +220,9 @@ impl Prober {
         // The kubelet's first attempt comes up to a period later. Ours lets a quick container start
         // sooner, but its failure must not bring a slow one closer to being killed.
         let mut is_early = self.kind != ProbeKind::Readiness;
-        let mut verdict: Option<bool> = None;
+        // The kubelet also tries an unready container at each sync: when it notices the start, and
+        // then every minute. Otherwise one that needs a moment would be unready for a whole period.
+        let mut next_sync = RELIST_EVERY;
         let mut run: (bool, i32) = (true, 0);
         loop {
             let begun = kijabi_common::clock::now();
@@ -233,20 +241,7 @@ impl Prober {
             // A container starts unready, so an initial readiness failure changes nothing.
             let reached = counts && run.1 >= wanted_runs(good) && verdict != Some(good);
             if let Err(miss) = result {
-                let (name, kind) = (&self.wanted.name, self.kind.name());
-                let text = match miss {
-                    ProbeError::Failed(why) => format!("{kind} probe failed: {why}"),
-                    ProbeError::Errored(why) => {
-                        format!("{kind} probe errored and resulted in unknown state: {why}")
-                    }
-                };
-                self.shared.events.container(
-                    &self.pod,
-                    name,
-                    EventType::Warning,
-                    "Unhealthy",
-                    text,
-                );
+                self.report(miss);
             }
             if reached {
                 verdict = Some(good);
@@ -262,8 +257,22 @@ impl Prober {
             {
                 return;
             }
-            tokio::time::sleep(period.saturating_sub(begun.elapsed())).await;
+            let sync = std::mem::replace(&mut next_sync, RESYNC_EVERY);
+            let is_unready = self.kind == ProbeKind::Readiness && verdict != Some(true) && !good;
+            let pause = if is_unready { period.min(sync) } else { period };
+            tokio::time::sleep(pause.saturating_sub(begun.elapsed())).await;
         }
+    }
+
+    fn report(&self, miss: ProbeError) {
+        let (name, kind) = (&self.wanted.name, self.kind.name());
+        let text = match miss {
+            ProbeError::Failed(why) => format!("{kind} probe failed: {why}"),
+            ProbeError::Errored(why) => {
+                format!("{kind} probe errored and resulted in unknown state: {why}")
+            }
+        };
+        self.shared.events.container(&self.pod, name, EventType::Warning, "Unhealthy", text);
     }
 
     async fn exec(&self, command: &[String], timeout: Duration) -> Result<(), ProbeError> {
@@ -313,6 +322,7 @@ impl Prober {
                 http::Request::new(get, &self.wanted, &self.ip).map_err(ProbeError::Errored)?;
             let answer = http::get(&request, timeout).await?;
             return match answer.status {
+                _ if !answer.is_complete => Err(ProbeError::Errored(LATE_BODY.to_owned())),
                 200..300 => Ok(()),
                 300..400 => {
                     let text = format!(
