@@ -152,7 +152,9 @@ def test_from_kubeadm(cluster, old):
     assert (header["alg"], header["kid"]) == ("RS256", api.get("/openid/v1/jwks")["keys"][0]["kid"])
     api.secrets.delete("token")
     eventually(lambda: [api.as_user(it).code("/api") for it in (bound, legacy)] == [200, 401])
-    check_ingress_nginx(api, lambda: machine.run(machine.setup_command(f"kijabi init --from-kubeadm={old.directory}")))
+    check_ingress_nginx(
+        api, lambda: machine.run(machine.setup_command(f"kijabi init --from-kubeadm={old.directory}"))
+    )
 
 
 def check_ingress_nginx(api, migrate_again):
@@ -165,9 +167,16 @@ def check_ingress_nginx(api, migrate_again):
         main = {"name": "main", "image": "none", "args": ["--configmap=$(POD_NAMESPACE)/controller"]}
         template = {"metadata": {"labels": labels}, "spec": {"containers": [main]}}
         spec = {"replicas": 0, "selector": {"matchLabels": labels}, "template": template}
-        api.within(namespace).deployments.create({"metadata": {"name": "nginx", "labels": labels}, "spec": spec})
-    binding = {"metadata": {"name": "nginx", "labels": labels}, "roleRef": {"kind": "ClusterRole", "name": "view"}}
-    api.clusterrolebindings.create(binding | {"subjects": [{"kind": "ServiceAccount", "name": "nginx", "namespace": "edge"}]})
+        api.within(namespace).deployments.create(
+            {"metadata": {"name": "nginx", "labels": labels}, "spec": spec}
+        )
+    binding = {
+        "metadata": {"name": "nginx", "labels": labels},
+        "roleRef": {"kind": "ClusterRole", "name": "view"},
+    }
+    api.clusterrolebindings.create(
+        binding | {"subjects": [{"kind": "ServiceAccount", "name": "nginx", "namespace": "edge"}]}
+    )
 
     assert "does not get these settings of ingress-nginx: global-auth-url" in migrate_again()
     taken = api.ingressclasses.get("kijabi")["metadata"]["annotations"]
