@@ -15,6 +15,7 @@ packages() {
         cross-arm64) echo g++-aarch64-linux-gnu qemu-user ;;
         fuzz) echo libfuzzer-19-dev ;;
         vm) echo qemu-system-x86 kmod systemd dbus python3 python3-pip ;;
+        stock-vm) echo mmdebstrap openssh-client ;;
         build) echo build-essential pkg-config libclang-dev protobuf-compiler libprotobuf-dev xz-utils ca-certificates tzdata ;;
         node) echo containerd runc containernetworking-plugins nftables iptables iproute2 busybox e2fsprogs curl ;;
         kubectl) echo kubernetes-client ;;

@@ -47,6 +47,13 @@ without_lab() {
     (cd tests/cluster && eval "$python" -m pytest -q -p pytest_timeout --timeout=1800 '"$@"')
 }
 
+first_hour() {
+    needs_root
+    [ -x "${KIJABI_THIRD_PARTY:-}/bin/helm" ] || cannot_run "KIJABI_THIRD_PARTY has no bin/helm"
+    scripts/install.sh vm stock-vm
+    KIJABI_SLOWNESS=5 without_lab -s release/test_first_hour.py
+}
+
 # Cargo succeeds if the filter matches no test.
 rust_tests() { # FILTER [FLAGS]
     local log=$KIJABI_RECORD/$KIJABI_STAGE.cargo
@@ -116,6 +123,6 @@ export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 for name in KIJABI_{BINARY,OLDER_BINARY,OLDER_OPTIMISED,DIST,THIRD_PARTY,CONFORMANCE,STAGES} CARGO_TARGET_DIR; do
     [ -z "${!name:-}" ] || export "$name=$(realpath -ms "${!name}")"
 done
-export -f cannot_run install_for_tests needs_root in_lab without_lab rust_tests tool count_conformance \
+export -f cannot_run install_for_tests needs_root in_lab without_lab first_hour rust_tests tool count_conformance \
     build_go_example build_dist use_dist older_optimised build_arm64 is_debian container_obstacle as_root
 exec env -C tests/cluster python3 -m tools.stages "$@"

@@ -55,3 +55,23 @@ def install(
     for image in set(re.findall(r'(?:^[ -]+image: "?|-image=)([^"\s]+)', manifests, re.MULTILINE)):
         make_image(image, image.split("/")[-1].split(":")[0])
     helm(api, "install", "--wait", *arguments)
+
+
+# What charts expect of the official image.
+POSTGRES = b"""#!/bin/sh -e
+mkdir -p /var/run/postgresql "$PGDATA"
+# fsGroup makes it group-writable at each mount, which the server refuses.
+chmod 700 "$PGDATA"
+if [ ! -s "$PGDATA/PG_VERSION" ]; then
+    echo "$POSTGRES_PASSWORD" >/tmp/password
+    initdb --pwfile=/tmp/password --auth-host=scram-sha-256 --auth-local=trust
+    echo 'host all all all scram-sha-256' >>"$PGDATA/pg_hba.conf"
+fi
+exec postgres -c listen_addresses=0.0.0.0
+"""
+
+
+def push_postgres(name: str) -> None:
+    files, directory = postgres_files("pg_isready", "psql")
+    files |= {"start": POSTGRES, "etc/passwd": b"postgres:x:999:999::/tmp:/bin/sh\n"}
+    images.push(name, files, Entrypoint=["/start"], Cmd=[], Env=[f"PATH={directory}:/bin"])

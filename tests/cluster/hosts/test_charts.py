@@ -7,7 +7,7 @@ import shlex
 import pytest
 
 from harness import Kubectl, container, debian, eventually, images, lab, pod
-from harness.charts import postgres_files
+from harness.charts import push_postgres
 from harness.network import expose, server, start
 from harness.own_lab import HOSTILE, PRIVATE_REGISTRY, W1, own_lab, third_party
 
@@ -19,24 +19,6 @@ OPTIONAL = {
     "prometheus-config-reloader": "configmapReload.prometheus.enabled",
     "pushgateway": "prometheus-pushgateway.enabled",
 }
-# What the chart expects of the official image.
-POSTGRES = b"""#!/bin/sh -e
-mkdir -p /var/run/postgresql "$PGDATA"
-# fsGroup makes it group-writable at each mount, which the server refuses.
-chmod 700 "$PGDATA"
-if [ ! -s "$PGDATA/PG_VERSION" ]; then
-    echo "$POSTGRES_PASSWORD" >/tmp/password
-    initdb --pwfile=/tmp/password --auth-host=scram-sha-256 --auth-local=trust
-    echo 'host all all all scram-sha-256' >>"$PGDATA/pg_hba.conf"
-fi
-exec postgres -c listen_addresses=0.0.0.0
-"""
-
-
-def push_postgres(name):
-    files, directory = postgres_files("pg_isready", "psql")
-    files |= {"start": POSTGRES, "etc/passwd": b"postgres:x:999:999::/tmp:/bin/sh\n"}
-    images.push(name, files, Entrypoint=["/start"], Cmd=[], Env=[f"PATH={directory}:/bin"])
 
 
 def push_program(name):

@@ -215,6 +215,7 @@ RELEASE = [
     Stage("rust-api", f'older=$(scripts/released.sh source {PREVIOUS}); tool rust_api "$older"'),
     Stage("container-podman", "without_lab release/test_container.py", ("dist",)),
     Stage("container-docker", "needs_root; scripts/vm-tests.sh -k test_container", ("dist",)),
+    Stage("first-hour", "first_hour", ("dist",)),
     *in_halves(Stage("arm64-dist", "build_arm64", provides="")),
     Stage(
         "arm64",
