@@ -5,12 +5,13 @@ use std::path::PathBuf;
 use prost::Message as _;
 
 /// Messages with passwords, password hashes or tokens. `src/secret.rs` implements their `Debug`.
-const SECRET: [&str; 8] = [
+const SECRET: [&str; 9] = [
     ".authpb.User",
     ".etcdserverpb.AuthenticateRequest",
     ".etcdserverpb.AuthenticateResponse",
     ".etcdserverpb.AuthUserAddRequest",
     ".etcdserverpb.AuthUserChangePasswordRequest",
+    ".kijabi.standby.v1.Row",
     ".kijabi.store.v1.AuthLogin",
     ".kijabi.store.v1.AuthUserCreate",
     ".kijabi.store.v1.AuthUserPassword",
@@ -30,6 +31,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "kijabi/command.proto",
         "kijabi/membership.proto",
         "kijabi/peer.proto",
+        "kijabi/standby.proto",
         "kijabi/txns.proto",
     ];
     for file in files {

@@ -27,6 +27,13 @@ pub mod health {
     tonic::include_proto!("grpc.health.v1");
 }
 pub mod kijabi {
+    /// Public only for the workspace's own crates, and no stable interface.
+    #[doc(hidden)]
+    pub mod standby {
+        pub mod v1 {
+            tonic::include_proto!("kijabi.standby.v1");
+        }
+    }
     pub mod store {
         pub mod v1 {
             tonic::include_proto!("kijabi.store.v1");
@@ -39,6 +46,8 @@ pub mod kijabi {
     }
 }
 pub use kijabi::peer::v1 as peer;
+#[doc(hidden)]
+pub use kijabi::standby::v1 as standby;
 pub use kijabi::store::v1 as command;
 
 mod secret;
@@ -49,6 +58,9 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 /// Kijabi's own metadata key on a watch stream: for how many milliseconds after a response further
 /// events may be batched. It saves CPU time for clients that tolerate the latency.
 pub const WATCH_LINGER_MS: &str = "kijabi-linger-ms";
+
+/// Kijabi's own metadata key on a standby's watch stream, which a fence does not end.
+pub const WATCH_OF_STANDBY: &str = "kijabi-standby";
 
 /// The path of etcd's call for one transaction.
 pub const TXN_PATH: &str = "/etcdserverpb.KV/Txn";

@@ -21,6 +21,7 @@ secret! {
     crate::etcdserverpb::AuthenticateResponse { }
     crate::etcdserverpb::AuthUserAddRequest { name }
     crate::etcdserverpb::AuthUserChangePasswordRequest { name }
+    crate::standby::Row { bucket }
     crate::command::AuthLogin { name }
     crate::command::AuthUserCreate { name }
     crate::command::AuthUserPassword { name }

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use kijabi_base::{check, holds};
 use kijabi_proto::command::auth_change::Change;
 use kijabi_proto::command::command::Request;
-use kijabi_proto::command::{Batch, Command, LeaseRenewMany, LeaseRevokeMany};
+use kijabi_proto::command::{AuthChange, Batch, Command, LeaseRenewMany, LeaseRevokeMany};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::AlarmType;
+use kijabi_proto::standby::Role;
 
 use crate::access::{Access, Exclusive};
 use crate::auth::Caller;
@@ -105,11 +106,22 @@ impl Machine {
                 machine.pause();
             }
         }
+        let (made, told) = (machine.mvcc.revision() - before, applied.events.len() as i64);
+        holds!(made == told, "entry {log_index} has events for {told} of {made} revisions");
+        Self::end_entry(machine, (log_index, term), before, &mut applied);
+        Ok(applied)
+    }
+
+    /// Advances the applied index and the digest. `before` is the revision before the entry.
+    pub(crate) fn end_entry(
+        machine: &mut dyn Access,
+        (log_index, term): (u64, u64),
+        before: i64,
+        applied: &mut Applied,
+    ) {
         // The caller writes the batch before it publishes the entry.
         machine.mvcc.end_entry();
         machine.leases.check(|key| machine.mvcc.contains(key));
-        let (made, told) = (machine.mvcc.revision() - before, applied.events.len() as i64);
-        holds!(made == told, "entry {log_index} has events for {told} of {made} revisions");
         machine.applied_index = log_index;
         machine.applied_term = term;
         meta::put_i64(&mut applied.state, meta::APPLIED_INDEX, log_index.cast_signed());
@@ -122,7 +134,6 @@ impl Machine {
         }
         let checksum = checksum(&applied.state);
         machine.digests.extend(log_index, checksum, &mut applied.state);
-        Ok(applied)
     }
 
     /// Whether this version supports every command in `batch`.
@@ -141,6 +152,7 @@ impl Machine {
         applied: &mut Applied,
     ) -> Result<Outcome, Error> {
         let request = command.request.as_ref().ok_or(Error::UnknownCommand)?;
+        machine.check_role(request)?;
         machine.check_alarms(request)?;
         // With auth disabled, commands carry no identity.
         if machine.auth.enabled() {
@@ -214,6 +226,21 @@ impl Machine {
         Ok(())
     }
 
+    /// Only a primary changes keys, leases or users at a client's or its own request.
+    fn check_role(&self, request: &Request) -> Result<(), Error> {
+        if self.standby.as_ref().is_none_or(|record| record.role() == Role::Primary) {
+            return Ok(());
+        }
+        match request {
+            Request::Auth(AuthChange { change: Some(Change::Login(_)) })
+            | Request::Alarm(_)
+            | Request::MemberAttributes(_)
+            | Request::ClusterVersionSet(_)
+            | Request::DowngradeInfoSet(_) => Ok(()),
+            _ => Err(Error::NotPrimaryLessor),
+        }
+    }
+
     fn check_alarms(&self, request: &Request) -> Result<(), Error> {
         let exempt = matches!(
             request,
@@ -235,7 +262,7 @@ impl Machine {
     }
 
     /// Runs one command in a write transaction, which creates at most one revision.
-    fn write<T>(
+    pub(crate) fn write<T>(
         mut machine: &mut dyn Access,
         state: &mut StateBatch,
         events: &mut Vec<Arc<RevisionEvents>>,

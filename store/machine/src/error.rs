@@ -51,7 +51,8 @@ pub enum Error {
     /// The TTL exceeds etcd's maximum.
     #[error("too large lease TTL")]
     LeaseTtlTooLarge,
-    /// This member is not the leader, or its lessor has not been promoted yet.
+    /// This member is not the leader, or its lessor has not been promoted yet. As the result of a
+    /// command: the store is a standby or is fenced.
     #[error("not a primary lessor")]
     NotPrimaryLessor,
     /// The response to a command would exceed [`ANSWER_BYTES_MAX`] of values.

@@ -19,6 +19,8 @@ mod meta;
 mod mvcc;
 mod outcome;
 mod quota;
+#[doc(hidden)]
+pub mod standby;
 pub mod state;
 mod sync;
 mod txn;

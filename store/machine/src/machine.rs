@@ -7,6 +7,8 @@ use std::sync::Arc;
 
 use kijabi_proto::command::MemberAttributes;
 use kijabi_proto::etcdserverpb as pb;
+use kijabi_proto::standby::Record;
+use prost::Message as _;
 
 use crate::auth::{Auth, Caller};
 use crate::cluster::Cluster;
@@ -17,7 +19,7 @@ use crate::lease::Leases;
 use crate::meta;
 use crate::mvcc::{KeyRange, Mvcc, PreviousPlan, RangePlan, Row};
 use crate::outcome::{CompactStep, CompactionBegun, RevisionEvents};
-use crate::state::{StateBatch, StateError, StateReader};
+use crate::state::{StateBatch, StateError, StateReader, Table};
 use crate::txn::TxnPlan;
 use crate::version::Version;
 
@@ -40,6 +42,8 @@ pub struct Machine {
     pub(crate) leases: Leases,
     pub(crate) cluster: Cluster,
     pub(crate) auth: Auth,
+    /// `None` in a store that never was a standby or fenced.
+    pub(crate) standby: Option<Arc<Record>>,
     pub(crate) applied_index: u64,
     pub(crate) applied_term: u64,
     /// The revision and applied index that readers see while a later entry is unpublished.
@@ -57,6 +61,8 @@ impl Machine {
         let mut leases = Leases::open(&*state, settings.lease_ttl_seconds_min)?;
         let cluster = Cluster::open(&*state)?;
         let auth = Auth::open(&*state)?;
+        let standby = state.get(Table::Cluster, meta::STANDBY)?.map(Record::decode).transpose();
+        let standby = standby.map_err(|error| StateError(format!("the store's role: {error}")))?;
         let applied = |key| meta::read_i64(&*state, key).map(|n| n.unwrap_or(0).cast_unsigned());
         let applied_index = applied(meta::APPLIED_INDEX)?;
         let applied_term = applied(meta::APPLIED_TERM)?;
@@ -67,6 +73,7 @@ impl Machine {
             leases,
             cluster,
             auth,
+            standby: standby.map(Arc::new),
             applied_index,
             applied_term,
             published: None,

@@ -17,6 +17,8 @@ pub(crate) const COMPACT_FINISHED: &[u8] = b"compact_finished";
 pub(crate) const LEASE_TIME: &[u8] = b"lease_time";
 /// The digest of everything up to the applied index.
 pub(crate) const DIGEST: &[u8] = b"digest";
+/// The record of a standby or a fenced store. It is in the cluster table.
+pub(crate) const STANDBY: &[u8] = b"standby/record";
 
 /// Reads a number.
 pub(crate) fn read_i64(state: &dyn StateView, key: &[u8]) -> Result<Option<i64>, StateError> {

@@ -227,6 +227,30 @@ impl Leases {
         Some(lease.ttl_seconds)
     }
 
+    /// Grants a standby's lease, or corrects its TTL.
+    pub(crate) fn set_ttl(&mut self, now_ms: u64, id: LeaseId, ttl: i64, batch: &mut StateBatch) {
+        if let Some(lease) = self.by_id.get_mut(&id) {
+            lease.ttl_seconds = ttl.max(self.ttl_seconds_min);
+            self.renew(now_ms, id, batch);
+        } else {
+            // It fails only for the id 0 or an impossible TTL, which no source has.
+            let _ = self.grant(now_ms, id, ttl, batch);
+        }
+    }
+
+    /// Gives every lease its full TTL. Like a grant, this carries no stamp.
+    pub(crate) fn restart_all(&mut self, now_ms: u64, batch: &mut StateBatch) {
+        self.unstamped = self.by_id.keys().copied().collect();
+        for id in self.unstamped.clone() {
+            self.renew(now_ms, id, batch);
+        }
+    }
+
+    /// Each lease with its granted TTL, by id.
+    pub(crate) fn ttls(&self) -> impl Iterator<Item = (LeaseId, i64)> {
+        self.by_id.iter().map(|(id, lease)| (*id, lease.ttl_seconds))
+    }
+
     /// Whether a lease was unexpired at `stamp_ms`. Deterministic across members.
     pub(crate) fn is_live_at(&self, id: LeaseId, stamp_ms: i64) -> bool {
         self.by_id.get(&id).is_some_and(|lease| {

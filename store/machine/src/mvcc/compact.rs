@@ -72,6 +72,12 @@ impl Mvcc {
         Ok(())
     }
 
+    /// Jumps to a higher revision and compacts it, so that no watch resumes across the jump.
+    pub(crate) fn raise_revision(&mut self, revision: i64, batch: &mut StateBatch) {
+        (self.revision, self.compaction.scheduled) = (revision, revision);
+        meta::put_i64(batch, meta::COMPACT_SCHEDULED, revision);
+    }
+
     /// Starts the next pass, if one is scheduled and none is running.
     pub(crate) fn begin_compaction(&mut self) -> Option<CompactionBegun> {
         let Compaction { scheduled, finished, interrupted, pass } = &mut self.compaction;

@@ -190,6 +190,11 @@ impl Mvcc {
         self.index.current(key).is_some()
     }
 
+    /// The create revision and the version of a live key.
+    pub(crate) fn generation(&self, key: &[u8]) -> Option<(i64, i64)> {
+        self.index.current(key).map(|current| (current.created, current.version))
+    }
+
     /// Visits the keys in `range` that were live at `revision`, until `visit` breaks. The index has
     /// the metadata of those that have not changed since.
     pub(crate) fn visit_live(
