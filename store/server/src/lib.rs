@@ -18,6 +18,8 @@ mod replication;
 mod security;
 mod serve;
 mod service;
+#[doc(hidden)]
+pub mod standby;
 mod store;
 mod telemetry;
 #[cfg(test)]

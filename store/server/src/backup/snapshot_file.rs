@@ -101,7 +101,8 @@ impl SnapshotFile {
     }
 
     /// Visits a bucket's rows in order until `visit` breaks. A missing bucket counts as empty.
-    pub(super) fn scan(
+    #[doc(hidden)]
+    pub fn scan(
         &self,
         bucket: Bucket,
         visit: &mut bbolt::VisitPair<'_>,

@@ -8,6 +8,16 @@ impl From<kijabi_machine::AuthError> for Error {
     }
 }
 
+impl Error {
+    /// The error of an applied command.
+    pub(crate) fn of_command(error: kijabi_machine::Error) -> Self {
+        match error {
+            kijabi_machine::Error::NotPrimaryLessor => Self::NotPrimary,
+            error => Self::Machine(error),
+        }
+    }
+}
+
 /// Why a request failed. `status.rs` maps each variant to etcd's code and text.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -23,6 +33,9 @@ pub(crate) enum Error {
     /// The request needs the leader, and this member is not the leader.
     #[error("not leader")]
     NotLeader,
+    /// The store is a standby or is fenced. The request had no effect.
+    #[error("the store is a standby or is fenced")]
+    NotPrimary,
     /// The leader changed while the request waited.
     #[error("leader changed")]
     LeaderChanged,

@@ -65,8 +65,10 @@ struct IdentityFile {
 }
 
 const FILE: &str = "identity";
-/// The newest supported format.
-const FORMAT: u32 = 1;
+/// The newest supported format. Only a store that is fenced, or is or was a standby, has it.
+const FORMAT: u32 = 2;
+/// Held while the file is read and written again.
+static SAVING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
 
 /// The format of files without the field.
 fn first_format() -> u32 {
@@ -87,18 +89,44 @@ pub(crate) fn initial_members(config: &Config) -> BTreeMap<MemberId, Peer> {
 
 /// Reads the identity from the data directory; `None` if that is new.
 pub(crate) fn load(dir: &Path) -> Result<Option<Identity>, IdentityError> {
+    Ok(load_file(dir)?.map(|stored| stored.identity))
+}
+
+fn load_file(dir: &Path) -> Result<Option<IdentityFile>, IdentityError> {
     let Some(bytes) = small::load(&dir.join(FILE))? else { return Ok(None) };
     let stored: IdentityFile = serde_json::from_slice(&bytes).map_err(std::io::Error::other)?;
     if stored.format > FORMAT {
         return Err(IdentityError::Newer { dir: dir.to_owned(), found: stored.format });
     }
-    Ok(Some(stored.identity))
+    Ok(Some(stored))
 }
 
-/// Writes the identity to the data directory.
+/// Writes the identity to the data directory, whose format stays.
 pub(crate) fn save(dir: &Path, identity: Identity) -> Result<(), IdentityError> {
-    let stored = IdentityFile { format: FORMAT, identity };
-    let bytes = serde_json::to_vec(&stored).map_err(std::io::Error::other)?;
+    let _saving = SAVING.lock();
+    let format = load_file(dir).ok().flatten().map_or_else(first_format, |stored| stored.format);
+    save_file(dir, &IdentityFile { format, identity })
+}
+
+/// Whether the directory has the first format, which all versions read.
+pub(crate) fn is_ordinary(dir: &Path) -> bool {
+    matches!(load_file(dir), Ok(Some(stored)) if stored.format == first_format())
+}
+
+/// Gives the directory the first format, or the newest.
+pub(crate) fn set_ordinary(dir: &Path, is_ordinary: bool) -> Result<(), IdentityError> {
+    let _saving = SAVING.lock();
+    let format = if is_ordinary { first_format() } else { FORMAT };
+    match load_file(dir)? {
+        Some(stored) if stored.format != format => {
+            save_file(dir, &IdentityFile { format, ..stored })
+        }
+        _ => Ok(()),
+    }
+}
+
+fn save_file(dir: &Path, stored: &IdentityFile) -> Result<(), IdentityError> {
+    let bytes = serde_json::to_vec(stored).map_err(std::io::Error::other)?;
     Ok(small::save(&dir.join(FILE), &bytes)?)
 }
 
@@ -170,9 +198,9 @@ mod tests {
         let first =
             Identity { cluster_id: u64::MAX, member_id: MemberId(2), ..Identity::default() };
         assert_eq!(load(dir.path()).unwrap(), Some(first));
-        small::save(&file, br#"{"format":2,"cluster_id":1,"member_id":2,"more":[]}"#).unwrap();
+        small::save(&file, br#"{"format":3,"cluster_id":1,"member_id":2,"more":[]}"#).unwrap();
         let error = load(dir.path()).unwrap_err().to_string();
-        assert!(error.contains("a newer version of Kijabi (format 2; this one knows 1)"));
+        assert!(error.contains("a newer version of Kijabi (format 3; this one knows 2)"));
     }
 
     #[test]

@@ -15,6 +15,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Notify;
 
 use super::read_view::Views;
+use super::role::RoleCell;
 use super::sync::{AtomicU64, AtomicUsize, Mutex, RwLock};
 
 /// How long a worker waits for the lock before it passes its other tasks to a new thread.
@@ -34,6 +35,7 @@ pub(crate) struct MachineLock {
     blocked: AtomicUsize,
     unblocked: Notify,
     views: Views,
+    role: RoleCell,
 }
 
 impl MachineLock {
@@ -41,6 +43,7 @@ impl MachineLock {
         Self {
             live_bytes: machine.live_bytes().into(),
             deletion_bytes: machine.deletion_bytes().into(),
+            role: RoleCell::new(machine.standby()),
             machine: RwLock::new(machine),
             writer: Mutex::new(()),
             blocked: 0.into(),
@@ -52,6 +55,11 @@ impl MachineLock {
     /// The views of readers that outlast the lock.
     pub(crate) fn views(&self) -> &Views {
         &self.views
+    }
+
+    /// The store's role, without locking.
+    pub(crate) fn role(&self) -> &RoleCell {
+        &self.role
     }
 
     /// [`Machine::live_bytes`] as readers last saw it, without locking.

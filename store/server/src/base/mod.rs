@@ -11,6 +11,7 @@ pub(crate) mod limits;
 pub(crate) mod machine_lock;
 pub(crate) mod raft_status;
 pub(crate) mod read_view;
+pub(crate) mod role;
 pub(crate) mod sha256;
 pub mod status;
 pub(crate) mod storage_health;

@@ -198,6 +198,7 @@ impl From<&Error> for EtcdError {
             Error::RequestTooLarge => Self::RequestTooLarge,
             Error::TooManyRequests => Self::TooManyRequests,
             Error::NotLeader => Self::NotLeader,
+            Error::NotPrimary => Self::NotSupportedForLearner,
             Error::LeaderChanged => Self::LeaderChanged,
             Error::Timeout => Self::Timeout,
             Error::InvalidAuthToken => Self::InvalidAuthToken,

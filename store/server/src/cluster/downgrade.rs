@@ -132,7 +132,7 @@ pub(crate) async fn run(store: Store) {
         let request = Request::ClusterVersionSet(ClusterVersionSet { version });
         match store.propose(&Caller::Member, request).await {
             Ok(_) => {
-                let ids = (store.header(0).cluster_id, store.member_id());
+                let ids = (store.node().cluster_id, store.member_id());
                 let is_downgrade = target != Version::NEWEST;
                 let (from, to) = (current.to_string(), target.to_string());
                 lines::cluster_version(ids, &from, &to, is_downgrade);

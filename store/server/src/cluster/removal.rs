@@ -40,7 +40,7 @@ pub(crate) async fn watch(cluster: Cluster, saved_peer_urls: Vec<String>, fatal:
 
 async fn peers_report_removal(cluster: &Cluster, saved_peer_urls: &[String]) -> bool {
     let store = cluster.store();
-    let (local_id, cluster_id) = (store.member_id(), store.header(0).cluster_id);
+    let (local_id, cluster_id) = (store.member_id(), store.node().cluster_id);
     let members = store.serializable().read().members();
     let mut others: Vec<_> =
         members.into_iter().filter(|it| it.id != local_id.0).map(|it| it.peer_urls).collect();

@@ -217,7 +217,7 @@ impl Membership for MembershipService {
         let machine = view.read();
         let members = machine.members().into_iter().map(to_wire).collect();
         let removed = machine.is_member_removed(sender);
-        let cluster_id = store.header(0).cluster_id;
+        let cluster_id = store.node().cluster_id;
         Ok(Response::new(wire::MembersResponse { cluster_id, members, removed }))
     }
 
@@ -226,7 +226,7 @@ impl Membership for MembershipService {
         request: Request<wire::MembersChange>,
     ) -> Result<Response<wire::MembersChanged>, Status> {
         let wire::MembersChange { cluster_id, change } = request.into_inner();
-        if cluster_id != self.0.store().header(0).cluster_id {
+        if cluster_id != self.0.store().node().cluster_id {
             return Err(EtcdError::ClusterIdMismatch.into());
         }
         let Some(change) = change else {

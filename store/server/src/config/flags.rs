@@ -35,6 +35,9 @@ where
     E: IntoIterator<Item = (String, String)>,
 {
     let (parsed, options) = parse_with_options(args, env)?;
+    if !options.standby.endpoints.is_empty() {
+        return Err(UsageError("this program does not support --standby-of".into()));
+    }
     if options != Options::default() {
         let reason = "this program supports neither --discovery-srv nor --compact-near-quota";
         return Err(UsageError(reason.into()));

@@ -11,8 +11,8 @@ use super::settings::{Notice, Rotation, TlsFiles, TlsVersion};
 use super::table::{self, Draft, RENAMED};
 use super::values::host_port;
 use super::{
-    Config, DEFAULT_CLIENT_URL, DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME, DEFAULT_PEER_URL, bootstrap,
-    gates, host, suites,
+    Config, DEFAULT_CLIENT_URL, DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME, DEFAULT_PEER_URL,
+    StandbySource, bootstrap, gates, host, suites,
 };
 
 const ELECTION_MS_MAX: u64 = 50_000;
@@ -38,11 +38,25 @@ pub(super) fn finish(mut draft: Draft) -> Result<Config, String> {
     check_sizes(&mut draft);
     apply_defaults(&mut draft);
     check_discovery(&mut draft)?;
+    check_standby(&draft.options.standby)?;
     if !draft.config.initial_cluster.is_empty() {
         bootstrap::parse(&draft.config.initial_cluster)
             .map_err(|reason| format!("error setting up initial cluster: {reason}"))?;
     }
     Ok(draft.config)
+}
+
+fn check_standby(source: &StandbySource) -> Result<(), String> {
+    let reason = if source.endpoints.is_empty() && *source != StandbySource::default() {
+        "the other --standby-* flags need --standby-of"
+    } else if source.cert.is_some() != source.key.is_some() {
+        "--standby-cert and --standby-key must be given together"
+    } else if source.user.is_empty() != source.password.is_empty() {
+        "--standby-user and --standby-password must be given together"
+    } else {
+        return Ok(());
+    };
+    Err(reason.into())
 }
 
 fn check_discovery(draft: &mut Draft) -> Result<(), String> {

@@ -139,7 +139,7 @@ pub(crate) async fn near_quota(store: &Store) {
     while !matches!(tokio::time::timeout(QUOTA_IDLE_INTERVAL, applied.changed()).await, Ok(Err(_)))
     {
         tokio::time::sleep(QUOTA_INTERVAL).await;
-        if !store.is_leader() {
+        if !store.is_leader() || !store.role().is_primary() {
             continue;
         }
         // Where current values fill most of the quota, compacting after each write would gain little.
@@ -186,7 +186,7 @@ pub(crate) async fn run(store: Store) {
     loop {
         schedule.sample(revision());
         tokio::time::sleep(schedule.interval()).await;
-        if !store.is_leader() {
+        if !store.is_leader() || !store.role().is_primary() {
             continue;
         }
         let Some(target) = schedule.target(revision(), started.elapsed()) else { continue };

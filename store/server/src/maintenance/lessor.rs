@@ -90,8 +90,8 @@ enum LeaseAction {
 fn next_action(store: &Store) -> LeaseAction {
     let machine = store.serializable().read();
     let now_ms = store.now_ms();
-    // A suspended member takes no renewals, so its leases must not age.
-    if !machine.leases_primary() || store.is_suspended() {
+    // A suspended member, a standby and a fenced store take no renewals, so leases must not age.
+    if !machine.leases_primary() || store.is_suspended() || !store.role().is_primary() {
         return LeaseAction::Nothing;
     }
     let ids = machine.leases_expired(now_ms, LEASE_REVOKE_BATCH_MAX);

@@ -9,6 +9,7 @@ pub mod memory;
 pub mod notify;
 mod open;
 mod repair;
+mod role;
 mod running;
 mod split_brain;
 mod start_error;
@@ -36,6 +37,7 @@ use crate::config::{Config, Options, discovery};
 use crate::maintenance::auto_compaction;
 use crate::replication::peer::connect;
 use crate::serve::listener_set::{BindError, Listeners};
+use crate::standby::Follower;
 use crate::store::Store;
 use crate::store::files::FilesError;
 
@@ -83,21 +85,41 @@ impl Member {
 
     /// [`Member::start`] with further settings.
     pub async fn start_with(config: Config, options: Options) -> Result<Self, StartError> {
-        Self::start_boxed(config, options).await
+        if !options.standby.endpoints.is_empty() {
+            let reason = "--standby-of: this program cannot run a standby";
+            return Err(StartCause::Standby(reason.into()).into());
+        }
+        Self::start_boxed(config, options, None).await
+    }
+
+    /// Starts a member of a standby. Programs call `kijabi_standby::start` instead.
+    #[doc(hidden)]
+    pub async fn start_standby(
+        config: Config,
+        options: Options,
+        follower: Arc<dyn Follower>,
+    ) -> Result<Self, StartError> {
+        role::check(&config, &*follower).await?;
+        Self::start_boxed(config, options, Some(follower)).await
     }
 
     /// Boxed, so that the work is compiled in this crate and with its optimisation, not in each caller's.
     fn start_boxed(
         config: Config,
         options: Options,
+        follower: Option<Arc<dyn Follower>>,
     ) -> futures::future::BoxFuture<'static, Result<Self, StartError>> {
-        Box::pin(Self::start_inner(config, options))
+        Box::pin(Self::start_inner(config, options, follower))
     }
 
-    async fn start_inner(config: Config, options: Options) -> Result<Self, StartError> {
+    async fn start_inner(
+        config: Config,
+        options: Options,
+        follower: Option<Arc<dyn Follower>>,
+    ) -> Result<Self, StartError> {
         let stop = Shutdown::new();
         let config = discovery::discover(config, &options).await.map_err(StartCause::Discovery)?;
-        let running = start_or_repair(&config, None, &stop).await?;
+        let running = start_or_repair(&config, follower.as_ref(), None, &stop).await?;
         let store = Arc::new(Mutex::new(Some(running.store().clone())));
         let (exit_sender, exit) = watch::channel(None);
         let addresses = running.addresses.clone();
@@ -188,6 +210,7 @@ const REBIND_PAUSE: Duration = Duration::from_millis(100);
 /// Starts a member, after recovering from `storage_failure` and from those that the start meets.
 async fn start_or_repair(
     config: &Config,
+    follower: Option<&Arc<dyn Follower>>,
     mut storage_failure: Option<StorageFailure>,
     stop: &Shutdown,
 ) -> Result<RunningMember, StartCause> {
@@ -203,8 +226,12 @@ async fn start_or_repair(
             }
         }
         let rebinds = if storage_failure.is_some() { REBINDS_MAX } else { 0 };
-        storage_failure =
-            Some(match retry_bind(rebinds, || RunningMember::start(config.clone(), stop)).await {
+        storage_failure = Some(
+            match retry_bind(rebinds, || {
+                RunningMember::start(config.clone(), follower.cloned(), stop)
+            })
+            .await
+            {
                 started
                     if repairs == REPAIRS_MAX || retries == RETRIES_MAX || stop.is_triggered() =>
                 {
@@ -224,7 +251,8 @@ async fn start_or_repair(
                     }
                 }
                 started => return started,
-            });
+            },
+        );
     }
 }
 
@@ -261,7 +289,7 @@ async fn supervise(
     current: &Mutex<Option<Store>>,
 ) -> Result<(), MemberError> {
     let config = Config { force_new_cluster: false, ..running.config.clone() };
-    let mut corrupt_runs = 0;
+    let (follower, mut corrupt_runs) = (running.follower.clone(), 0);
     loop {
         let started = clock::now();
         let compacting = async {
@@ -292,7 +320,10 @@ async fn supervise(
                 (storage_failure.detection, corrupt_runs) = (Detection::Conclusive, 0);
             }
         }
-        running = match start_or_repair(&config, damage, stop).await.map_err(StartError) {
+        running = match start_or_repair(&config, follower.as_ref(), damage, stop)
+            .await
+            .map_err(StartError)
+        {
             Ok(running) => running,
             Err(error) if stop.is_triggered() || error.is_farewell() => return Ok(()),
             Err(error) => return Err(MemberError::new(error.to_string())),

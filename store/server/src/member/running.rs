@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 
 use super::core::Core;
 use super::start_error::StartCause;
-use super::{data_dir, founding, history_check, open, split_brain};
+use super::{data_dir, founding, history_check, open, role, split_brain};
 use crate::base::error::Error;
 use crate::base::fatal::Fatal;
 use crate::base::ids::MemberId;
@@ -34,6 +34,8 @@ use crate::replication::peer_service::Claim;
 use crate::replication::transfer;
 use crate::serve::listener_set::Listeners;
 use crate::serve::{BoundListener, ClientRouter, Endpoints, Grpc};
+use crate::service::standby::StandbyService;
+use crate::standby::{CALLS_MAX, Follower, Replica};
 use crate::store::Store;
 use crate::store::files::{HardStateFloor, MemberFiles};
 use crate::telemetry::logging::lines;
@@ -44,6 +46,7 @@ pub(super) struct RunningMember {
     pub(super) config: Config,
     pub(super) addresses: Addresses,
     pub(super) fatal: Fatal,
+    pub(super) follower: Option<Arc<dyn Follower>>,
     components: Components,
 }
 
@@ -85,16 +88,12 @@ pub(super) struct Components {
 
 impl RunningMember {
     /// Returns once the member serves, or when `cancel` ends its wait for a leader.
-    pub(super) async fn start(config: Config, cancel: &Shutdown) -> Result<Self, StartCause> {
-        data_dir::restore_identity(&config)?;
-        super::takeover::run(&config, data_dir::inspect(&config)? == data_dir::DirContents::Etcd)
-            .await?;
-        history_check::resolve_id(&config).await?;
-        let data = DataDir::open(&config.data_dir)?;
-        raise_descriptor_limit();
-        if config.memory_lock {
-            lock_memory()?;
-        }
+    pub(super) async fn start(
+        config: Config,
+        follower: Option<Arc<dyn Follower>>,
+        cancel: &Shutdown,
+    ) -> Result<Self, StartCause> {
+        let data = prepare(&config).await?;
         let mut listeners = Listeners::bind(&config).await?;
         let (pinned, files) =
             (listeners.pin_ports(config.clone()), MemberFiles::from_config(&config));
@@ -121,6 +120,7 @@ impl RunningMember {
         components.servers = listeners.serve_metrics(&config, &endpoints, &shutdown);
         let getting_ready = async {
             get_ready(&components, &addresses, claims, is_repairing).await?;
+            role::settle(&core.store, follower.is_some()).await?;
             // Not earlier: until it has caught up, its membership may be outdated.
             PeersFile::update(&files, core.store.node().identity(), &components.raft).await;
             Ok(())
@@ -146,12 +146,13 @@ impl RunningMember {
             PeersFile::keep_updated(files, identity, components.raft.clone(), changes);
         tasks::spawn_until("contacts", components.stop_tasks.clone(), saving_peers);
         let Core { store, hub, applier, size, metrics, cluster, .. } = core;
-        let grpc = Grpc::new(&store, hub, applier, size, metrics, cluster);
+        let standby = run_role(&components, follower.clone(), &fatal);
+        let grpc = Grpc::new(&store, hub, applier, size, metrics, cluster, standby);
         let clients = Box::new(ClientRouter::new(grpc, &store));
         components.servers.extend(listeners.serve_clients(&config, clients, &endpoints, &shutdown));
         lines::now_serving(&config, identity.member_id);
         lines::ready();
-        Ok(Self { config: pinned, addresses, fatal, components })
+        Ok(Self { config: pinned, addresses, fatal, follower, components })
     }
 
     pub(super) fn store(&self) -> &Store {
@@ -163,6 +164,36 @@ impl RunningMember {
         transfer::before_stop(self.store().node()).await;
         stop(self.components).await
     }
+}
+
+/// Makes the data directory ready to be opened and locks it, and sets the process's limits.
+async fn prepare(config: &Config) -> Result<DataDir, StartCause> {
+    data_dir::restore_identity(config)?;
+    super::takeover::run(config, data_dir::inspect(config)? == data_dir::DirContents::Etcd).await?;
+    history_check::resolve_id(config).await?;
+    let data = DataDir::open(&config.data_dir)?;
+    raise_descriptor_limit();
+    if config.memory_lock {
+        lock_memory()?;
+    }
+    Ok(data)
+}
+
+/// Starts the tasks that depend on the store's role, and returns the service for them.
+fn run_role(
+    components: &Components,
+    follower: Option<Arc<dyn Follower>>,
+    fatal: &Fatal,
+) -> StandbyService {
+    let Components { store, stop_tasks, .. } = components;
+    tasks::spawn_until("role", stop_tasks.clone(), role::watch(store.clone()));
+    let calls = follower.map(|follower| {
+        let (sender, calls) = mpsc::channel(CALLS_MAX);
+        let following = fatal.clone().guard("standby", follower.run(Replica(store.clone()), calls));
+        tasks::spawn_until("standby", store.shutdown().clone(), following);
+        sender
+    });
+    StandbyService::new(store.clone(), calls)
 }
 
 /// Returns once the member may serve clients.
@@ -312,7 +343,7 @@ async fn publish(store: &Store, config: &Config, client_urls: &[String]) -> Resu
         // An error may come at once.
         tokio::time::sleep(config.election_timeout / 10).await;
     }
-    lines::published(&attributes, store.header(0).cluster_id, config.request_timeout());
+    lines::published(&attributes, store.node().cluster_id, config.request_timeout());
     let members = store.serializable().read().members();
     for peer in members
         .iter()

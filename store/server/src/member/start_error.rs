@@ -59,6 +59,8 @@ pub(super) enum StartCause {
     Takeover(#[from] TakeoverError),
     #[error("{0}")]
     History(String),
+    #[error("{0}")]
+    Standby(String),
     #[error(transparent)]
     Bind(#[from] BindError),
     #[error("error setting up initial cluster: {0}")]

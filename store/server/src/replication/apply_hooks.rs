@@ -101,6 +101,13 @@ impl ApplyHooks {
         self.pending_proposals.applied(term, (MemberId(batch.origin), batch.id), applied.outcomes);
     }
 
+    /// Tells watchers of a revision that a forced promotion may have raised without events.
+    pub(crate) fn skip_to(&self, revision: i64) {
+        if self.hub.published() < revision {
+            self.hub.reset(revision);
+        }
+    }
+
     /// Whether any watcher asked for `prev_kv`.
     pub(crate) fn needs_prev_kv(&self) -> bool {
         self.hub.watch_stats().needs_prev_kv()

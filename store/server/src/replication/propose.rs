@@ -284,7 +284,7 @@ impl Proposer {
                 holds!(outcomes.len() == waiters.len(), "clients would get the answers of others");
                 for (waiter, outcome) in waiters.into_iter().zip(outcomes) {
                     // The client may have gone; the write is applied regardless.
-                    let _ = waiter.send(outcome.map_err(Error::Machine));
+                    let _ = waiter.send(outcome.map_err(Error::of_command));
                 }
             }
             Err(error) => {
@@ -303,9 +303,18 @@ impl Proposer {
         term: Term,
         command: Command,
     ) -> Result<Outcome, Error> {
+        let encode = |origin, id| Batch { commands: vec![command], origin, id }.encode_to_vec();
+        self.propose_encoded(term, encode).await
+    }
+
+    /// The same for the entry that `encode` makes of the batch's origin and id.
+    pub(crate) async fn propose_encoded(
+        &self,
+        term: Term,
+        encode: impl FnOnce(u64, u64) -> Vec<u8>,
+    ) -> Result<Outcome, Error> {
         let id = rng::positive_i64().cast_unsigned();
-        let batch = Batch { commands: vec![command], origin: self.member_id.0, id };
-        let payload = Payload(batch.encode_to_vec().into());
+        let payload = Payload(encode(self.member_id.0, id).into());
         let result_rx = self.pending.register(id, term);
         let proposing = async {
             if submit_local(self.router.raft(), term, payload).await == SubmitResult::Rejected {
@@ -316,7 +325,7 @@ impl Proposer {
         let result = tokio::time::timeout(self.request_timeout, proposing).await;
         self.pending.unregister(id);
         let outcome = result.unwrap_or(Err(Error::Timeout))?.pop();
-        outcome.ok_or(Error::Stopped)?.map_err(Error::Machine)
+        outcome.ok_or(Error::Stopped)?.map_err(Error::of_command)
     }
 }
 

@@ -19,6 +19,7 @@ use kijabi_proto::etcdserverpb::lease_server::LeaseServer;
 use kijabi_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use kijabi_proto::etcdserverpb::watch_server::WatchServer;
 use kijabi_proto::health::health_server::HealthServer;
+use kijabi_proto::standby::standby_server::StandbyServer;
 use kijabi_proto::v3electionpb::election_server::ElectionServer;
 use kijabi_proto::v3lockpb::lock_server::LockServer;
 use kijabi_proto::{TXN_PATH, TXNS_PATH};
@@ -43,6 +44,7 @@ use crate::service::kv::KvService;
 use crate::service::lease::LeaseService;
 use crate::service::lock::LockService;
 use crate::service::maintenance::MaintenanceService;
+use crate::service::standby::StandbyService;
 use crate::service::watch::WatchService;
 use crate::store::Store;
 use crate::telemetry::metrics::Metrics;
@@ -62,6 +64,7 @@ pub(crate) struct Grpc {
     lock: LockServer<LockService>,
     election: ElectionServer<ElectionService>,
     health: HealthServer<HealthService>,
+    standby: StandbyServer<StandbyService>,
     metrics: Arc<Metrics>,
     /// The message size limit.
     bytes_max: usize,
@@ -84,6 +87,7 @@ impl Grpc {
         size: DatabaseSize,
         metrics: Arc<Metrics>,
         cluster: Cluster,
+        standby: StandbyService,
     ) -> Self {
         let bytes_max = store.config().max_request_bytes + GRPC_OVERHEAD_BYTES;
         let store = || store.clone();
@@ -106,6 +110,7 @@ impl Grpc {
             election: ElectionServer::new(ElectionService::new(concurrency))
                 .max_decoding_message_size(bytes_max),
             health: HealthServer::new(health),
+            standby: StandbyServer::new(standby),
             metrics,
             bytes_max,
         }
@@ -210,6 +215,7 @@ impl Grpc {
             "v3lockpb.Lock" => self.lock.clone().call(request).await,
             "v3electionpb.Election" => self.election.clone().call(request).await,
             "grpc.health.v1.Health" => self.health.clone().call(request).await,
+            "kijabi.standby.v1.Standby" => self.standby.clone().call(request).await,
             "grpc.reflection.v1.ServerReflection" => reflection::V1.clone().call(request).await,
             "grpc.reflection.v1alpha.ServerReflection" => {
                 reflection::V1_ALPHA.clone().call(request).await

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use kijabi_proto::etcdserverpb as pb;
 
+use crate::base::role::Need;
 use crate::base::status::EtcdError;
 use crate::store::Store;
 use crate::telemetry::logging::lines;
@@ -102,6 +103,12 @@ impl HealthChecker {
             lines::unhealthy_without_leader();
             return "RAFT NO LEADER".into();
         }
+        let need = if serializable { Need::Copy } else { Need::Primary };
+        if let Some(record) = self.store.role().record()
+            && (!self.store.role().serves(need) || !record.halted.is_empty())
+        {
+            return record.role().as_str_name().into();
+        }
         let read =
             if serializable { self.serializable_read() } else { self.linearizable_read().await };
         match read {
@@ -149,7 +156,8 @@ impl HealthChecker {
                 self.linearizable_read().await.map_err(|error| format!("range error: {error}"))
             }
             Check::NonLearner => {
-                let is_learner = self.store.raft_status().is_learner;
+                let is_learner =
+                    self.store.raft_status().is_learner || !self.store.role().is_primary();
                 if is_learner { Err("not supported for learner".into()) } else { Ok(()) }
             }
         }

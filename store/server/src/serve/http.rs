@@ -102,7 +102,7 @@ impl Endpoints {
         } else {
             method_not_allowed()
         };
-        let cluster_id = format!("{:x}", self.store.header(0).cluster_id);
+        let cluster_id = format!("{:x}", self.store.node().cluster_id);
         if let Ok(id) = HeaderValue::from_str(&cluster_id) {
             response.headers_mut().insert("x-etcd-cluster-id", id);
         }

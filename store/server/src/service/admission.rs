@@ -5,6 +5,7 @@
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
+use crate::base::role::Need;
 use crate::base::status::EtcdError;
 use crate::store::Store;
 
@@ -15,7 +16,7 @@ const CLIENT_API_VERSION: &str = "client-api-version";
 
 /// clientv3 repeats a write on another endpoint only after this text, which says that it had no
 /// effect.
-const TRY_ANOTHER: &str = "there is no connection available";
+pub(super) const TRY_ANOTHER: &str = "there is no connection available";
 
 /// Whether a learner may serve the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,11 +35,22 @@ pub(super) fn check_not_paused(store: &Store) -> Result<(), Status> {
 
 /// Rejects a request that this member must not serve now.
 pub(crate) fn admit(store: &Store, metadata: &MetadataMap, learner: Learner) -> Result<(), Status> {
+    let need = if learner == Learner::Allowed { Need::Data } else { Need::Primary };
+    admit_with(store, metadata, learner, need)
+}
+
+/// The same for a request that a standby treats differently from a learner.
+pub(crate) fn admit_with(
+    store: &Store,
+    metadata: &MetadataMap,
+    learner: Learner,
+    need: Need,
+) -> Result<(), Status> {
     if store.integrity().is_corrupt() {
         return Err(EtcdError::Corrupt.into());
     }
     let raft_status = store.raft_status();
-    if raft_status.is_learner && learner == Learner::Denied {
+    if (raft_status.is_learner && learner == Learner::Denied) || !store.role().serves(need) {
         return Err(EtcdError::NotSupportedForLearner.into());
     }
     // What a learner may serve needs no current log.

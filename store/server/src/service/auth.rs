@@ -13,9 +13,10 @@ use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::auth_server::Auth;
 use tonic::{Request, Response, Status};
 
-use super::admission::{Learner, admit};
+use super::admission::{Learner, admit, admit_with};
 use super::{Connection, fill_header, unexpected_outcome};
 use crate::base::error::Error;
+use crate::base::role::Need;
 use crate::security::auth::{self, RequestInfo, Rpc};
 use crate::store::credentials;
 use crate::store::{Store, View};
@@ -197,8 +198,8 @@ service! {
             &self,
             request: Request<pb::AuthenticateRequest>,
         ) -> Result<Response<pb::AuthenticateResponse>, Status> {
-            admit(&self.store, request.metadata(), Learner::Denied)?;
-            self.store.read_barrier().await?;
+            admit_with(&self.store, request.metadata(), Learner::Denied, Need::Nothing)?;
+            self.store.own_barrier().await?;
             let connection = Connection::id_of(&request);
             let pb::AuthenticateRequest { name, password } = request.into_inner();
             let info = RequestInfo { connection, bytes: name.len() + password.len() };

@@ -305,10 +305,11 @@ impl Candidate {
         registration: &crate::hub::Registration,
         key: &[u8],
     ) -> Result<(), WaitError> {
+        let stop = self.concurrency.store.streams();
         loop {
             tokio::select! {
                 () = registration.woken() => {}
-                () = self.concurrency.store.shutdown().wait() => {
+                () = stop.wait() => {
                     return Err(Status::from(EtcdError::Stopped).into());
                 }
             }

@@ -177,7 +177,7 @@ impl Election for ElectionService {
             pending: VecDeque::new(),
             responses,
         };
-        let stop = self.concurrency.store().shutdown().clone();
+        let stop = self.concurrency.store().streams();
         let observe = |sink| until_stopped(stop, observer(sink).run());
         Ok(Response::new(ResponseStream::spawn("observer", OBSERVE_BUFFER_MAX, observe)))
     }

@@ -14,11 +14,12 @@ use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::kv_server::Kv;
 use tonic::{Request, Response, Status};
 
-use super::admission::{Learner, admit};
+use super::admission::{Learner, admit, admit_with};
 use super::range::{DeferredReads, RangeRead, RangeReader};
 use super::trace::{self, RequestLog, Step, Trace};
 use super::{Connection, fill_header, unexpected_outcome};
 use crate::base::error::Error;
+use crate::base::role::Need;
 use crate::security::auth::Rpc;
 use crate::service::validate;
 use crate::store::credentials;
@@ -51,8 +52,12 @@ impl KvService {
         rpc: Rpc,
     ) -> Result<(Caller, View<'_>, Trace), Status> {
         let serializable = request.get_ref().serializable;
-        let learner = if serializable { Learner::Allowed } else { Learner::Denied };
-        admit(&self.store, request.metadata(), learner)?;
+        let (learner, need) = if serializable {
+            (Learner::Allowed, Need::Copy)
+        } else {
+            (Learner::Denied, Need::Primary)
+        };
+        admit_with(&self.store, request.metadata(), learner, need)?;
         validate::range(request.get_ref())?;
         let mut trace = self.log.begin(path, request, request.get_ref().clone());
         let view = self.store.view(!serializable).await?;

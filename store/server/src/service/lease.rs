@@ -81,7 +81,7 @@ impl Lease for LeaseService {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         admit(&self.store, request.metadata(), Learner::Denied)?;
         let credentials = Credentials::from_request(&self.store, &request);
-        let (store, stop) = (self.store.clone(), self.store.shutdown().clone());
+        let (store, stop) = (self.store.clone(), self.store.streams());
         let work =
             |sink| until_stopped(stop, keep_alive(store, credentials, request.into_inner(), sink));
         let batches = ResponseStream::spawn("lease keep-alive", BATCHES_READY_MAX, work);
@@ -110,6 +110,7 @@ impl Lease for LeaseService {
         admit(&self.store, request.metadata(), Learner::Denied)?;
         let caller = credentials::caller(&self.store, &request, Rpc::LeaseLeases).await?;
         let view = self.store.try_read_barrier().await.unwrap_or(self.store.serializable());
+        self.store.check_primary()?;
         let (ids, revision) = {
             let machine = view.read();
             machine.permit_lease_ids(&caller).map_err(Error::from)?;

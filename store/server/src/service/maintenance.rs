@@ -13,12 +13,13 @@ use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::maintenance_server::Maintenance;
 use tonic::{Request, Response, Status};
 
-use super::admission::{Learner, admit};
+use super::admission::{Learner, admit, admit_with};
 use super::snapshot::{self, Blobs};
 use super::{fill_header, unexpected_outcome};
 use crate::backup::{UNCONFIRMED, UNCONFIRMED_WARNING};
 use crate::base::error::Error;
 use crate::base::ids::MemberId;
+use crate::base::role::Need;
 use crate::base::status::EtcdError;
 use crate::cluster::downgrade;
 use crate::config::ETCD_VERSION;
@@ -115,18 +116,19 @@ impl Maintenance for MaintenanceService {
                 id => format!("memberID:{id} alarm:{name} "),
             });
         }
+        let header = self.store.header(revision);
         Ok(Response::new(pb::StatusResponse {
-            header: Some(self.store.header(revision)),
+            header: Some(header),
             version: ETCD_VERSION.into(),
             // The files are compressed, and may be smaller than what is in them.
             db_size: self.size.total().max(in_use) as i64,
             leader: raft_status.leader.unwrap_or_default().0,
             raft_index: raft_status.committed_index.max(applied),
-            raft_term: raft_status.term.0,
+            raft_term: header.raft_term,
             raft_applied_index: applied,
             errors,
             db_size_in_use: in_use as i64,
-            is_learner: raft_status.is_learner,
+            is_learner: raft_status.is_learner || !self.store.role().is_primary(),
             storage_version: version.to_string(),
             db_size_quota: self.store.config().quota_bytes as i64,
             downgrade_info: Some(pb::DowngradeInfo {
@@ -177,7 +179,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
-        admit(&self.store, request.metadata(), Learner::Denied)?;
+        admit_with(&self.store, request.metadata(), Learner::Denied, Need::Data)?;
         credentials::caller(&self.store, &request, Rpc::HashKV).await?;
         let requested = request.into_inner().revision;
         let (machine, state) = (self.store.serializable().shared(), self.applier.state());

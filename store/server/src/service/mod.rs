@@ -20,6 +20,7 @@ pub(crate) use range::{apply_body_override, take_body_override};
 pub(crate) mod concurrency;
 mod responses;
 mod snapshot;
+pub(crate) mod standby;
 mod trace;
 pub(crate) mod watch;
 

@@ -9,17 +9,18 @@ use std::time::Duration;
 use futures::TryStreamExt as _;
 use futures::stream::Empty;
 use kijabi_base::limits::GRPC_OVERHEAD_BYTES;
-use kijabi_proto::WATCH_LINGER_MS;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::watch_server::Watch;
+use kijabi_proto::{WATCH_LINGER_MS, WATCH_OF_STANDBY};
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Connection;
-use super::admission::{Learner, admit, requires_leader};
+use super::admission::{Learner, TRY_ANOTHER, admit_with, requires_leader};
 use super::range::BodyOverride;
 use crate::base::limits::WATCH_LINGER_MAX;
+use crate::base::role::Need;
 use crate::hub::Hub;
 use crate::service::decode_error::translate_status;
 use crate::store::Store;
@@ -57,10 +58,18 @@ impl WatchService {
             progress_interval: config.watch_progress_interval,
             leader_grace: requires_leader(metadata).then_some(3 * config.election_timeout),
             raft_status: self.store.watch_raft_status(),
-            shutdown: self.store.integrity().serving(),
+            shutdown: if is_of_standby(metadata) {
+                self.store.integrity().serving()
+            } else {
+                self.store.streams()
+            },
             auth: StreamAuth::new(self.store.clone(), credentials),
         }
     }
+}
+
+fn is_of_standby(metadata: &MetadataMap) -> bool {
+    metadata.contains_key(WATCH_OF_STANDBY)
 }
 
 #[tonic::async_trait]
@@ -72,7 +81,12 @@ impl Watch for WatchService {
         &self,
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        admit(&self.store, request.metadata(), Learner::Denied)?;
+        let need = if is_of_standby(request.metadata()) { Need::Data } else { Need::Copy };
+        // clientv3 gives up a watch that gets a learner's error.
+        if !self.store.role().serves(need) {
+            return Err(Status::unavailable(TRY_ANOTHER));
+        }
+        admit_with(&self.store, request.metadata(), Learner::Denied, Need::Nothing)?;
         let options = self
             .stream_options(request.metadata(), Credentials::from_request(&self.store, &request));
         let connection = Connection::id_of(&request);

@@ -77,7 +77,7 @@ impl Credentials {
                 // here. The client got it before this request, so a second lookup after a read
                 // barrier finds it.
                 if index > store.applied_index() {
-                    store.read_barrier().await?;
+                    store.own_barrier().await?;
                 }
                 let name = tokens.user(secret).ok_or(Error::InvalidAuthToken)?;
                 Ok(user(store, name))

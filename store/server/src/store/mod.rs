@@ -19,6 +19,7 @@ use kijabi_machine::{Caller, Outcome};
 use kijabi_proto::command::Command;
 use kijabi_proto::command::command::Request;
 use kijabi_proto::etcdserverpb as pb;
+use kijabi_proto::standby::command::Change;
 use prost::Message as _;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
@@ -30,6 +31,7 @@ use crate::base::limits::{
     PROPOSAL_BYTES_MIN, PROPOSAL_QUEUE_BYTES_MAX, READ_RESPONSE_RESERVE_BYTES,
 };
 use crate::base::raft_status::RaftStatus;
+use crate::base::role::RoleCell;
 use crate::base::storage_health::{Integrity, StorageHealth};
 use crate::config::Config;
 use crate::replication::node::Node;
@@ -66,6 +68,7 @@ struct Inner {
     shutdown: Shutdown,
     integrity: Integrity,
     is_suspended: watch::Sender<bool>,
+    streams: parking_lot::Mutex<Shutdown>,
     compaction_hashes: Arc<CompactionHashes>,
 }
 
@@ -119,6 +122,7 @@ impl Store {
             metrics,
             auth,
             shutdown,
+            streams: integrity.serving().child().into(),
             integrity,
             is_suspended: watch::Sender::new(false),
             compaction_hashes: Arc::default(),
@@ -194,6 +198,13 @@ impl Store {
     /// The local state, once it has every write acknowledged before the call (READ-1).
     /// Concurrent callers share one ReadIndex round.
     pub(crate) async fn read_barrier(&self) -> Result<View<'_>, Error> {
+        let view = self.own_barrier().await?;
+        // Only now: a successor may have taken writes since a fence that has just been applied.
+        self.check_primary().map(|()| view)
+    }
+
+    /// The same for this cluster's own log, in any role.
+    pub(crate) async fn own_barrier(&self) -> Result<View<'_>, Error> {
         if *self.0.is_suspended.borrow() {
             Box::pin(self.resumed()).await?;
         }
@@ -244,7 +255,7 @@ impl Store {
     pub(crate) async fn try_read_barrier(&self) -> Option<View<'_>> {
         self.raft_status().leader?;
         let timeout = 2 * self.0.config.election_timeout;
-        tokio::time::timeout(timeout, self.read_barrier()).await.ok()?.ok()
+        tokio::time::timeout(timeout, self.own_barrier()).await.ok()?.ok()
     }
 
     /// Proposes a command that is valid only while this member is the leader of `term`: in that
@@ -257,6 +268,36 @@ impl Store {
         let time_ms = clock::wall_ms();
         let command = Command { time_ms, request: Some(request), ..Command::default() };
         self.0.proposer.propose_in_term(term, Caller::Member.mark(command)).await
+    }
+
+    /// Like [`Store::propose_in_term`], for a command of a standby or a fence.
+    pub(crate) async fn propose_standby(&self, term: Term, change: Change) -> Result<(), Error> {
+        let encode = |origin, id| kijabi_machine::standby::encode_entry(origin, id, change);
+        self.0.proposer.propose_encoded(term, encode).await.map(drop)
+    }
+
+    /// Whether the store is a primary, a standby or fenced.
+    pub(crate) fn role(&self) -> &RoleCell {
+        self.0.node.machine.role()
+    }
+
+    pub(crate) fn check_primary(&self) -> Result<(), Error> {
+        if self.role().is_primary() { Ok(()) } else { Err(Error::NotPrimary) }
+    }
+
+    /// Triggered when clients that wait here should turn to another member: when this one stops
+    /// serving, or the store is fenced.
+    pub(crate) fn streams(&self) -> Shutdown {
+        self.0.streams.lock().clone()
+    }
+
+    pub(crate) fn set_streams_ended(&self, is_ended: bool) {
+        let mut streams = self.0.streams.lock();
+        if is_ended {
+            streams.trigger();
+        } else if streams.is_triggered() {
+            *streams = self.integrity().serving().child();
+        }
     }
 
     /// Renews leases on the leader, and returns their TTLs. Concurrent callers share one log entry.
@@ -278,12 +319,9 @@ impl Store {
 
     /// A response header at `revision` (0 where etcd leaves it out).
     pub(crate) fn header(&self, revision: i64) -> pb::ResponseHeader {
-        pb::ResponseHeader {
-            cluster_id: self.0.node.cluster_id,
-            member_id: self.0.node.member_id.0,
-            revision,
-            raft_term: self.raft_status().term.0,
-        }
+        let (cluster_id, raft_term) =
+            self.role().public_ids(self.0.node.cluster_id, self.raft_status().term.0);
+        pb::ResponseHeader { cluster_id, member_id: self.0.node.member_id.0, revision, raft_term }
     }
 
     /// A response header at the machine's current revision. Takes the machine's read lock.

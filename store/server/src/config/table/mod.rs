@@ -7,6 +7,7 @@ mod deprecated;
 mod member;
 mod monitoring;
 mod security;
+mod standby;
 
 use super::settings::{AutoCompaction, Notice, Options};
 use super::values::{parse_duration, parse_signed, parse_unsigned};
@@ -77,6 +78,7 @@ pub(super) const GROUPS: &[(&str, &[Flag])] = &[
     ("Member", member::FLAGS),
     ("Clustering", clustering::FLAGS),
     ("Discovery", clustering::DISCOVERY),
+    ("Standby", standby::FLAGS),
     ("Security", security::FLAGS),
     ("Auth", security::AUTH),
     ("Profiling and Monitoring", monitoring::FLAGS),

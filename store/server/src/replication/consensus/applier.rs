@@ -4,6 +4,8 @@
 //! Readers run beside an entry and its write, and see it only once it is written: none sees a
 //! revision whose value it cannot read. Events are published afterwards.
 
+mod standby;
+
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,6 +17,7 @@ use kijabi_disk::fault::{Fault, Kind};
 use kijabi_disk::snapshot::{Checkpoint, Encoder, StateHome};
 use kijabi_disk::state::State;
 use kijabi_disk::wal::LogEntry;
+use kijabi_machine::standby::allows_readers;
 use kijabi_machine::state::{StateBatch, StateError, StateOp, StateView, Table};
 use kijabi_machine::{CompactionBegun, Machine, Outcome, Settings};
 use kijabi_proto::command::{Batch, MemberAttributes};
@@ -115,6 +118,9 @@ impl Applier {
     /// Applies the next entry without Raft, and returns its commands.
     pub(crate) fn replay(&self, entry: LogEntry) -> io::Result<Batch> {
         let decoded = DecodedEntry::decode(from_disk(entry)?)?;
+        if self.parts_to_install(&decoded).is_some() {
+            return Err(io::Error::other("it stopped while it was being seeded: start it once"));
+        }
         self.apply_decoded(&decoded).map(|()| decoded.batch)
     }
 
@@ -244,7 +250,11 @@ impl Applier {
                 "{machine:?}, {:?}",
                 *current
             );
-            *current = machine;
+            // Only a standby's leader replaces its own state.
+            if std::mem::replace(&mut *current, machine).leases_primary() {
+                current.leases_promote(inner.hooks.now_ms(), 0);
+            }
+            inner.machine.role().set(current.standby());
             *inner.state.write() = state;
             inner.machine.views().mark_outdated();
         }
@@ -268,6 +278,9 @@ impl Applier {
                 .await?;
         }
         self.0.unbounded_index.store(decoded.log_id.index, Ordering::Relaxed);
+        if let Some(parts) = self.parts_to_install(&decoded) {
+            return Box::pin(self.install_parts(decoded, parts)).await;
+        }
         kijabi_base::tasks::blocking(move || this.apply_decoded(&decoded)).await?
     }
 
@@ -277,7 +290,7 @@ impl Applier {
     }
 
     fn apply_decoded(&self, decoded: &DecodedEntry) -> io::Result<()> {
-        let DecodedEntry { log_id, batch, membership, .. } = decoded;
+        let DecodedEntry { log_id, batch, membership, standby, .. } = decoded;
         let inner = &*self.0;
         let started = clock::now();
         let mut members = None;
@@ -290,16 +303,19 @@ impl Applier {
             holds!(index <= before + 1 || cfg!(test), "entry {index} after entry {before}");
             holds!(term >= machine.applied_term(), "entry {index} is of term {term}");
             machine.tell_previous(inner.hooks.needs_prev_kv());
-            let mut applied =
-                Machine::apply_unpublished(&mut machine, inner.hooks.now_ms(), index, term, batch)
-                    .map_err(io::Error::other)?;
+            let now_ms = inner.hooks.now_ms();
+            let mut applied = match standby {
+                None => Machine::apply_unpublished(&mut machine, now_ms, index, term, batch),
+                Some(change) => Machine::apply_standby(&mut machine, now_ms, (index, term), change),
+            }
+            .map_err(io::Error::other)?;
             applied.state.put(Table::Meta, RAFT_APPLIED, encode(log_id)?);
             if let Some(membership) = membership {
                 let before = machine.members();
                 machine.set_members(&member_rows(membership), &mut applied.state);
                 members = Some((before, machine.members()));
                 applied.state.put(Table::Meta, RAFT_MEMBERSHIP, encode(membership)?);
-            } else if Machine::allows_readers(batch) {
+            } else if standby.as_deref().map_or(Machine::allows_readers(batch), allows_readers) {
                 machine.share();
             }
             let writing = clock::now();
@@ -307,10 +323,16 @@ impl Applier {
             written.inspect_err(|error| machine.write_failed(error)).map_err(io::Error::other)?;
             inner.hooks.observe_commit(writing.elapsed());
             machine.publish();
+            if standby.is_some() {
+                inner.machine.role().set(machine.standby());
+            }
             (applied, machine.revision())
         };
         if let Some((before, after)) = members {
             inner.hooks.members_changed(&before, &after);
+        }
+        if standby.is_some() && applied.events.is_empty() {
+            inner.hooks.skip_to(revision);
         }
         let (bytes, id) = (batch_bytes(&applied.state), log_id);
         inner.hooks.observe_commands(batch, &applied, started.elapsed());

@@ -5,9 +5,11 @@
 
 use std::io;
 
+use kijabi_machine::standby::decode_entry;
 use kijabi_proto::command::Batch;
 use kijabi_proto::command::command::Request;
 use kijabi_proto::etcdserverpb::{RequestOp, request_op};
+use kijabi_proto::standby::command::Change;
 use openraft::entry::EntryPayload;
 use prost::Message as _;
 
@@ -23,6 +25,8 @@ pub(super) struct DecodedEntry {
     pub(super) log_id: LogId,
     pub(super) batch: Batch,
     pub(super) membership: Option<StoredMembership>,
+    /// A standby's command, for which the batch has a placeholder.
+    pub(super) standby: Option<Box<Change>>,
     bytes: usize,
 }
 
@@ -32,31 +36,40 @@ impl DecodedEntry {
     pub(super) fn decode(entry: Entry) -> io::Result<Self> {
         let log_id = entry.log_id;
         let (mut batch, mut membership, mut bytes) = (Batch::default(), None, 0);
+        let mut standby = None;
         match entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Normal(payload) => {
                 bytes = payload.0.len();
-                batch = Batch::decode(payload.0).map_err(|error| {
+                batch = Batch::decode(payload.0.clone()).map_err(|error| {
                     let message = format!("entry {} cannot be decoded: {error}", log_id.index);
                     io::Error::new(io::ErrorKind::InvalidData, message)
                 })?;
+                if matches!(&batch.commands[..], [only] if only.request.is_none()) {
+                    standby = decode_entry(payload.0).map(Box::new);
+                }
             }
             EntryPayload::Membership(changed) => {
                 membership = Some(StoredMembership::new(Some(log_id), changed));
             }
         }
-        Ok(Self { log_id, batch, membership, bytes })
+        Ok(Self { log_id, batch, membership, standby, bytes })
     }
 
     /// Whether it applies quickly, whatever the store holds.
     pub(super) fn is_cheap(&self) -> bool {
         self.bytes <= CHEAP_BYTES_MAX
+            && self.standby.is_none()
             && self.batch.commands.len() <= CHEAP_COMMANDS_MAX
             && self.is_bounded()
     }
 
     /// Whether its apply time depends only on its own size, and not on the store's.
     pub(super) fn is_bounded(&self) -> bool {
+        if let Some(change) = self.standby.as_deref() {
+            return matches!(change, Change::Revisions(it) if it.parts == 0)
+                || matches!(change, Change::Observed(_) | Change::Verified(_));
+        }
         self.batch.commands.iter().all(|command| command.request.as_ref().is_none_or(is_bounded))
     }
 }
@@ -100,6 +113,7 @@ mod tests {
             bytes: batch.encoded_len(),
             batch,
             membership: None,
+            standby: None,
         }
     }
 

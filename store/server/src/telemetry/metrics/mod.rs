@@ -238,6 +238,10 @@ impl Metrics {
         metrics
     }
 
+    pub(crate) fn registry(&self) -> &Registry {
+        &self.registry
+    }
+
     /// Records a WAL sync of `bytes`.
     pub(crate) fn synced(&self, bytes: usize, took: Duration) {
         self.disk.synced(bytes, took);

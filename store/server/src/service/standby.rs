@@ -1,0 +1,108 @@
+//! Kijabi's own Standby service: the role, the steps of a promotion, and a source's fence.
+
+use kijabi_proto::standby as pb;
+use kijabi_proto::standby::command::Change;
+use kijabi_proto::standby::standby_server::Standby;
+use tokio::sync::{mpsc, oneshot};
+use tonic::{Request, Response, Status};
+
+use crate::base::error::Error;
+use crate::security::auth::Rpc;
+use crate::standby::Call;
+use crate::store::{Store, credentials};
+
+/// These calls have no row in the table of etcd's. Whoever may take a snapshot may change the role.
+const CHANGE_ROLE: Rpc = Rpc::Snapshot;
+
+pub(crate) struct StandbyService {
+    store: Store,
+    /// `None` without `--standby-of`.
+    follower: Option<mpsc::Sender<Call>>,
+}
+
+impl StandbyService {
+    pub(crate) fn new(store: Store, follower: Option<mpsc::Sender<Call>>) -> Self {
+        Self { store, follower }
+    }
+
+    async fn call(&self, request: Option<pb::PromoteRequest>) -> Result<pb::Progress, Status> {
+        let missing = || Status::failed_precondition("the leader was started without --standby-of");
+        let (reply, progress) = oneshot::channel();
+        let sent = self.follower.as_ref().ok_or_else(missing)?.try_send(Call { request, reply });
+        sent.map_err(|_| Error::TooManyRequests)?;
+        progress.await.map_err(|_dropped| Error::LeaderChanged)?
+    }
+
+    fn response(&self, progress: Option<pb::Progress>) -> Response<pb::StatusResponse> {
+        let leader_id = self.store.raft_status().leader.unwrap_or_default().0;
+        let machine = self.store.serializable().read();
+        let leader = machine.member(leader_id);
+        Response::new(pb::StatusResponse {
+            record: machine.standby().map(|record| (**record).clone()),
+            revision: machine.revision(),
+            member_id: self.store.member_id().0,
+            leader_id,
+            leader_urls: leader.map(|it| it.client_urls.clone()).unwrap_or_default(),
+            progress,
+        })
+    }
+}
+
+#[tonic::async_trait]
+impl Standby for StandbyService {
+    async fn status(
+        &self,
+        request: Request<pb::StatusRequest>,
+    ) -> Result<Response<pb::StatusResponse>, Status> {
+        credentials::caller(&self.store, &request, Rpc::Status).await?;
+        if !self.store.is_leader() || self.follower.is_none() {
+            return Ok(self.response(None));
+        }
+        Ok(self.response(Some(self.call(None).await?)))
+    }
+
+    async fn promote(
+        &self,
+        request: Request<pb::PromoteRequest>,
+    ) -> Result<Response<pb::StatusResponse>, Status> {
+        credentials::caller(&self.store, &request, CHANGE_ROLE).await?;
+        if !self.store.is_leader() {
+            return Err(Error::LeaderChanged.into());
+        }
+        Ok(self.response(Some(self.call(Some(request.into_inner())).await?)))
+    }
+
+    async fn fence(
+        &self,
+        request: Request<pb::FenceRequest>,
+    ) -> Result<Response<pb::FenceResponse>, Status> {
+        credentials::caller(&self.store, &request, CHANGE_ROLE).await?;
+        let pb::FenceRequest { token, lift } = request.into_inner();
+        if token == 0 {
+            return Err(Status::invalid_argument("a fence needs a token"));
+        }
+        let change = if lift { Change::Lift(token) } else { Change::Fence(token) };
+        match self.store.propose_standby(self.store.raft_status().term, change).await {
+            // It has become a standby, and so has no fence to lift.
+            Ok(()) | Err(Error::NotPrimary) => {}
+            Err(Error::NotLeader) => return Err(Error::LeaderChanged.into()),
+            Err(error) => return Err(error.into()),
+        }
+        if lift {
+            return Ok(Response::new(pb::FenceResponse::default()));
+        }
+        let (raft_term, machine) =
+            (self.store.header(0).raft_term, self.store.serializable().read());
+        if machine.standby().is_none_or(|record| record.fence != token) {
+            let reason = "it is a standby, has another fence, or has lifted this one";
+            return Err(Status::failed_precondition(reason));
+        }
+        Ok(Response::new(pb::FenceResponse {
+            revision: machine.revision(),
+            raft_term,
+            leases: machine.lease_ttls().collect(),
+            auth_enabled: machine.auth().enabled(),
+            auth_revision: machine.auth().revision(),
+        }))
+    }
+}
