@@ -21,7 +21,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ),
     ("Troubleshooting", &["status", "why", "doctor", "trace", "console"]),
     ("History", &["history", "blame", "at", "undo", "trash"]),
-    ("Store", &["store", "kv", "import", "export"]),
+    ("Store", &["store", "kv", "standby", "import", "export"]),
     ("Component", &["run", "apiserver", "scheduler", "controller-manager", "ingress", "agent"]),
     ("Testing", &["test-cluster", "envtest", "bench", "demo-image"]),
     ("Other", &["version", "completion", "man-pages", "container-image"]),

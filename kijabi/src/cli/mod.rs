@@ -123,6 +123,8 @@ pub(crate) enum Command {
     Store,
     /// Read, write and watch keys of a store or of etcd.
     Kv(Box<kijabi_store::kv::Kv>),
+    /// Show the state of a standby store, or promote it.
+    Standby(Box<kijabi_store::standby::Standby>),
     /// Run an API server on an etcd endpoint.
     #[command(args_override_self = true, after_help = OTHER_FLAGS)]
     Apiserver(Box<Apiserver>),

@@ -91,6 +91,7 @@ fn used_by(command: &Command) -> Option<(&Path, Purpose)> {
         | Command::ManPages { .. }
         | Command::ProgramVersions
         | Command::Scheduler(_)
+        | Command::Standby(_)
         | Command::Store
         | Command::TestCluster(_)
         | Command::Token(Token::Generate)

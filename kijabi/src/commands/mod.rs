@@ -33,6 +33,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Inspect(command) => return kijabi_inspect::run(*command),
         Command::Trash(args) => return kijabi_inspect::trash(*args),
         Command::Kv(args) => return kijabi_store::kv::run(&args),
+        Command::Standby(args) => return kijabi_store::standby::run(&args),
         Command::Completion { shell } => return manual::print_completion(shell),
         Command::ManPages { folder } => return manual::write_pages(&folder),
         Command::ContainerImage(args) => return container_image::write(&args),
@@ -105,6 +106,7 @@ fn run_with_log(command: Command) -> anyhow::Result<()> {
         | Command::Inspect(_)
         | Command::Trash(_)
         | Command::Kv(_)
+        | Command::Standby(_)
         | Command::Completion { .. }
         | Command::ManPages { .. }
         | Command::Envtest(_)

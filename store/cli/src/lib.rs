@@ -1,4 +1,4 @@
-//! The store's commands: `store`, `kv`, `backup`, `import`, `export` and `bench`.
+//! The store's commands: `store`, `kv`, `standby`, `backup`, `import`, `export` and `bench`.
 //!
 //! The program `kijabi-store` has only these, and compiles no Kubernetes crate. `kijabi` mounts the
 //! same code. The library is public only for those two programs, and is no stable interface.
@@ -23,6 +23,8 @@ mod proxy;
 #[doc(hidden)]
 pub mod runtime;
 mod serve;
+#[doc(hidden)]
+pub mod standby;
 mod store;
 
 #[doc(hidden)]

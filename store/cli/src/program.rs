@@ -11,7 +11,7 @@ use kijabi_store_flags::StoreFlags;
 
 use crate::backup::{self, flags};
 use crate::host::Host;
-use crate::{kv, log_filter, output, runtime, store};
+use crate::{kv, log_filter, output, runtime, standby, store};
 
 const NAME: &str = "kijabi-store";
 const HOST: Host = Host { name: NAME, check_data_dir, machine_member };
@@ -37,6 +37,8 @@ enum Command {
     Store,
     /// Read, write and watch keys of a store or of etcd.
     Kv(Box<kv::Kv>),
+    /// Show the state of a standby store, or promote it.
+    Standby(Box<standby::Standby>),
     /// Save, inspect and restore snapshots of a store.
     #[command(subcommand)]
     Backup(Backup),
@@ -101,6 +103,7 @@ fn run(cli: Cli, version: &str) -> anyhow::Result<()> {
             bail!("`store` has to come first: it takes etcd's flags, such as --log-level")
         }
         Command::Kv(args) => kv::run(&args),
+        Command::Standby(args) => standby::run(&args),
         Command::Backup(Backup::Save(args)) => backup::save(&args),
         Command::Backup(Backup::Status(args)) => backup::status(&args),
         Command::Backup(Backup::Restore(args)) => backup::restore(&args),

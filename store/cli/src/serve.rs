@@ -7,9 +7,9 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use kijabi_common::tasks::Shutdown;
+use kijabi_server::StartError;
 use kijabi_server::config::{self, Config, Options, Parsed};
 use kijabi_server::logging::LogError;
-use kijabi_server::{Member, StartError};
 
 use crate::host::Host;
 use crate::output::print;
@@ -33,6 +33,10 @@ pub(crate) fn main(host: &Host, program: &str, arguments: &[OsString]) -> ExitCo
             return ExitCode::from(2);
         }
     };
+    if !dry.is_empty() && !options.standby.endpoints.is_empty() {
+        eprintln!("--dry-run checks a takeover, and cannot be used with --standby-of");
+        return ExitCode::from(2);
+    }
     let ran = if dry.is_empty() {
         run(host, config, options)
     } else {
@@ -81,7 +85,7 @@ pub(crate) async fn serve(
     let member = tokio::select! {
         // It may wait long for the other members.
         () = shutdown.wait() => return Ok(()),
-        member = Member::start_with(config, options) => member?,
+        member = kijabi_standby::start(config, options) => member?,
     };
     kijabi_server::notify::ready(std::env::var_os("NOTIFY_SOCKET").as_deref());
     let ended = tokio::select! {

@@ -6,11 +6,11 @@ mod txns;
 
 use std::time::Duration;
 
-use kijabi_proto::etcdserverpb::AuthenticateRequest;
 use kijabi_proto::etcdserverpb::auth_client::AuthClient;
-use tonic::Request;
+use kijabi_proto::etcdserverpb::{self as pb, AuthenticateRequest};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
+use tonic::{Request, Status};
 
 pub use self::dial::{Dialer, TlsFiles};
 pub use self::link::{Link, timeout_value};
@@ -56,6 +56,20 @@ impl Connection {
         let invalid = |_| Error("the member's token is not a valid header value".to_owned());
         self.token = Some(token.parse().map_err(invalid)?);
         Ok(())
+    }
+
+    /// Whether auth is enabled, and its revision. etcd 3.4 does not implement it.
+    pub async fn auth_status(&self) -> Result<pb::AuthStatusResponse, Status> {
+        let request = self.request(pb::AuthStatusRequest {});
+        Ok(AuthClient::new(self.channel()).auth_status(request).await?.into_inner())
+    }
+
+    /// Whether the store has any user or role.
+    pub async fn has_users_or_roles(&self) -> Result<bool, Status> {
+        let mut client = AuthClient::new(self.channel());
+        let users = client.user_list(self.request(pb::AuthUserListRequest {})).await?;
+        let roles = client.role_list(self.request(pb::AuthRoleListRequest {})).await?;
+        Ok(!users.get_ref().users.is_empty() || !roles.get_ref().roles.is_empty())
     }
 
     /// The channel, for a generated client.

@@ -67,7 +67,7 @@ pub fn bump_by_clock(snapshot: &std::path::Path) -> anyhow::Result<u64> {
 
 /// The bump for a standalone store uses a slower clock: Lua clients such as APISIX round numbers to
 /// 14 digits. A revision that is already longer keeps using microseconds.
-fn store_bump(revision: u64, now_ms: u64) -> u64 {
+pub(crate) fn store_bump(revision: u64, now_ms: u64) -> u64 {
     /// The start of 2025. From then on, 14 digits last until 2056.
     const EPOCH_MS: u64 = 1_735_689_600_000;
     const REVISIONS_PER_MS: u64 = 100;

@@ -62,7 +62,7 @@ pub(super) async fn status(to: &Connection) -> Result<Response<pb::StatusRespons
 }
 
 /// The server's message, or the root cause of a transport error.
-pub(super) fn plain(status: Status) -> anyhow::Error {
+pub(crate) fn plain(status: Status) -> anyhow::Error {
     let cause = anyhow::Chain::new(&status).skip(1).last();
     anyhow!(cause.map_or_else(|| status.message().to_owned(), ToString::to_string))
 }

@@ -16,8 +16,10 @@ use kijabi_store_client::Connection;
 use serde_json::{Value, json};
 use tonic::transport::Channel;
 
+pub(crate) use self::connect::plain;
 pub use self::flags::Kv;
 use self::flags::{Command, Format, Get, Keys};
+pub(crate) use self::print::visible;
 
 /// No member takes a larger request.
 const VALUE_BYTES_MAX: u64 = 128 << 20;

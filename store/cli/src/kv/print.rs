@@ -30,7 +30,7 @@ pub(super) fn value(bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Escapes what is not UTF-8, moves the cursor, starts an escape sequence or reorders text.
-pub(super) fn visible(bytes: &[u8]) -> String {
+pub(crate) fn visible(bytes: &[u8]) -> String {
     let mut shown = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for char in chunk.valid().chars() {

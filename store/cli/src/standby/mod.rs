@@ -1,0 +1,74 @@
+//! `kijabi standby`: the state of a standby, and its promotion. The standby's leader does the work.
+
+mod connect;
+mod promote;
+mod status;
+
+use std::time::Duration;
+
+use anyhow::anyhow;
+use clap::{Args, Subcommand, ValueEnum};
+use kijabi_store_flags::StoreFlags;
+
+use crate::kv::visible;
+
+#[derive(Args, Debug)]
+#[command(mut_arg("dial_timeout", |it| it.default_value("2s")))]
+#[command(mut_arg("command_timeout", |it| {
+    it.default_value("10s").help("Time to find the standby's leader")
+}))]
+pub struct Standby {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    flags: StoreFlags,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Show the lag and the last verified revision; the exit code is 0 only while it follows and agrees.
+    Status {
+        /// Output format.
+        #[arg(short, long, visible_short_alias = 'w', visible_alias = "write-out")]
+        #[arg(default_value = "simple")]
+        output: Format,
+    },
+    /// Fence the source, copy its last revision, and take over. Run it again to continue.
+    Promote(Promote),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Format {
+    Simple,
+    Json,
+}
+
+#[derive(Args, Debug)]
+struct Promote {
+    /// Shell command that stops all members of an etcd source; run once the copy is complete.
+    #[arg(long, value_name = "COMMAND", conflicts_with_all = ["force", "abort"])]
+    stop_command: Option<String>,
+    /// Take over from a lost source, without a fence. With --abort, at the endpoints of a fenced
+    /// store: lift the fence of a lost standby.
+    #[arg(long)]
+    force: bool,
+    /// Give up a promotion that has not committed, and lift the source's fence.
+    #[arg(long)]
+    abort: bool,
+    /// Time after which this command stops waiting; the promotion stays as it is.
+    #[arg(long, default_value = "10m", value_parser = kijabi_store_flags::duration)]
+    timeout: Duration,
+}
+
+pub fn run(standby: &Standby) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let done = runtime.block_on(async {
+        match &standby.command {
+            Command::Status { output } => status::run(&standby.flags, *output).await,
+            Command::Promote(args) => promote::run(&standby.flags, args).await,
+        }
+    });
+    // The lookup of another endpoint's name may still hang.
+    runtime.shutdown_background();
+    done.map_err(|error| anyhow!(visible(format!("{error:#}").as_bytes())))
+}

@@ -1,0 +1,132 @@
+//! `kijabi standby promote`. Each step is recorded by the standby, so the command can be run again.
+
+use anyhow::{Context as _, anyhow, ensure};
+use kijabi_common::clock;
+use kijabi_proto::standby::promote_request::Step;
+use kijabi_proto::standby::{PromoteRequest, Role};
+use kijabi_store_flags::StoreFlags;
+
+use super::connect::Leader;
+use super::{Promote, status};
+use crate::backup::store_bump;
+use crate::output::say;
+
+const PENDING: &str = "The source may still be fenced: run this command again, or add --abort";
+
+pub(super) async fn run(flags: &StoreFlags, args: &Promote) -> anyhow::Result<()> {
+    let leader = &mut Leader::find(flags).await?;
+    if leader.record().role() == Role::Fenced {
+        ensure!(
+            args.abort && args.force,
+            "this store is a fenced source: give its standby's --endpoints. Only if that is lost \
+             and has not taken over, --abort --force lifts the fence"
+        );
+        return leader.lift().await.map(|()| say(format_args!("the fence is lifted")));
+    }
+    ensure!(
+        !(args.abort && args.force),
+        "--abort --force is for a fenced store, which this is not"
+    );
+    if leader.is_promoted() {
+        ensure!(!args.abort, "the promotion has committed, and cannot be aborted");
+        say(format_args!("this store has been promoted already"));
+        return Ok(());
+    }
+    ensure!(
+        leader.record().role() == Role::Standby,
+        "this store is no standby: give the standby's --endpoints"
+    );
+    let working = async {
+        match (args.abort, args.force) {
+            (true, _) => abort(leader).await,
+            (_, true) => force(leader).await,
+            _ => promote(leader, args.stop_command.as_deref()).await,
+        }
+    };
+    let timeout = args.timeout;
+    tokio::time::timeout(timeout, working)
+        .await
+        .map_err(|_| anyhow!("not done within {timeout:?}. {PENDING}"))?
+}
+
+fn request(step: Step) -> PromoteRequest {
+    PromoteRequest { step: step.into(), ..PromoteRequest::default() }
+}
+
+async fn promote(leader: &mut Leader<'_>, stop_command: Option<&str>) -> anyhow::Result<()> {
+    say(format_args!("comparing hashes, leases and users; then fencing the source"));
+    leader.step(request(Step::Prepare)).await?;
+    let promotion = leader
+        .record()
+        .promotion
+        .context("the promotion has ended meanwhile: see `standby status`")?;
+    say(format_args!(
+        "the source is fenced at revision {}, and the copy is complete",
+        promotion.revision
+    ));
+    match stop_command {
+        Some(command) if promotion.is_etcd => stop(command).await?,
+        Some(_) => say(format_args!("a fenced Kijabi need not stop, so --stop-command is not run")),
+        None => {}
+    }
+    let (token, was_stopped) = (promotion.token, stop_command.is_some());
+    let mut awaited = Vec::new();
+    while !leader.is_promoted() {
+        leader.step(PromoteRequest { token, was_stopped, ..request(Step::Commit) }).await?;
+        let running = leader.status.progress.take().unwrap_or_default().running;
+        if !running.is_empty() && running != awaited {
+            say(format_args!("waiting for etcd to stop at {}", running.join(", ")));
+            awaited = running;
+        }
+    }
+    say(format_args!("promoted at revision {}: no acknowledged write is lost", promotion.revision));
+    Ok(())
+}
+
+async fn stop(command: &str) -> anyhow::Result<()> {
+    say(format_args!("running {command}"));
+    let running =
+        tokio::process::Command::new("/bin/sh").args(["-c", command]).kill_on_drop(true).status();
+    let status = running.await.with_context(|| format!("cannot run --stop-command. {PENDING}"))?;
+    ensure!(status.success(), "--stop-command has failed ({status}). {PENDING}");
+    Ok(())
+}
+
+async fn abort(leader: &mut Leader<'_>) -> anyhow::Result<()> {
+    leader.step(request(Step::Abort)).await?;
+    ensure!(!leader.is_promoted(), "the promotion has committed, and cannot be aborted");
+    say(format_args!("aborted: the source takes writes again, and the standby follows it"));
+    Ok(())
+}
+
+async fn force(leader: &mut Leader<'_>) -> anyhow::Result<()> {
+    let (record, copied) = (leader.record(), leader.status.revision);
+    let progress = leader.status.progress.clone().unwrap_or_default();
+    let known = copied.max(progress.source_revision).unsigned_abs();
+    let revision = i64::try_from(known + store_bump(known, clock::wall_ms()))
+        .context("the revision is too high")?;
+    leader.step(PromoteRequest { revision, ..request(Step::Force) }).await?;
+    say(format_args!(
+        "promoted by force. The revision is now {revision}, so watchers must list again"
+    ));
+    let (age, lacking) = (progress.lag_ms.div_ceil(1000), progress.source_revision - copied);
+    say(format_args!("may be missing: writes after revision {copied}, from up to {age} s ago"));
+    if lacking > 0 {
+        say(format_args!(
+            "known to be missing: up to {lacking} revisions, to {}",
+            progress.source_revision
+        ));
+    }
+    say(format_args!(
+        "may be missing: the latest changes of users, and the latest leases without keys"
+    ));
+    if progress.unknown_leases > 0 {
+        say(format_args!(
+            "{} leases have a TTL of about ten minutes instead of their own",
+            progress.unknown_leases
+        ));
+    }
+    say(format_args!("verified: {}", status::verified(&record)));
+    say(format_args!("the source is not fenced: do not start it again"));
+    Ok(())
+}

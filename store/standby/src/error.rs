@@ -1,0 +1,31 @@
+//! Why following or a step of a promotion failed, by what has to happen next.
+
+use kijabi_server::standby::ReplicaError;
+
+use crate::source;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Source(#[from] source::Error),
+    #[error(transparent)]
+    Replica(#[from] ReplicaError),
+    /// It may pass by itself.
+    #[error("{0}")]
+    Transient(String),
+    /// It needs an operator. Following resumes once the cause is gone.
+    #[error("{0}")]
+    Blocked(String),
+    /// The source's history is not the copy's. Following ends for good.
+    #[error("{0}")]
+    Diverged(String),
+}
+
+impl Error {
+    pub(crate) fn needs_operator(&self) -> bool {
+        matches!(
+            self,
+            Self::Blocked(_) | Self::Diverged(_) | Self::Source(source::Error::Denied(_))
+        )
+    }
+}

@@ -1,0 +1,250 @@
+//! Keeps the copy current: connects to a member of the source, and runs the copying tasks on that
+//! connection until it fails.
+
+pub(crate) mod leases;
+mod revisions;
+mod seed;
+pub(crate) mod users;
+pub(crate) mod verify;
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use kijabi_base::backoff::Backoff;
+use kijabi_base::clock::{self, Instant};
+use kijabi_machine::Machine;
+use kijabi_proto::standby::command::Change;
+use kijabi_proto::standby::{Begin, Role};
+
+use self::verify::compact;
+use crate::check;
+use crate::error::Error;
+use crate::leader::{Leader, Task};
+use crate::source::{self, Link};
+
+const RECONNECT: Backoff = Backoff { min: Duration::from_millis(50), max: Duration::from_secs(2) };
+/// How often the source's revision and compaction are read.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the position is saved for the next leader.
+const SAVE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The least pause between two runs of a task, in seconds and as a multiple of its duration. The
+/// multiple bounds its share of one of the source's cores.
+type Pace = (u64, u32);
+const LEASES: Pace = (5, 100);
+const USERS: Pace = (5, 20);
+/// etcd 3.4 sends a snapshot each time.
+const USERS_UNTOLD: Pace = (30, 100);
+const HASHES: Pace = (30, 100);
+/// After a comparison that failed or told nothing.
+const HASHES_AGAIN: Pace = (2, 20);
+const SEED_AGAIN: Pace = (0, 2);
+
+/// When a costly task may run again. It outlasts connections, so that a bad network does not make
+/// the source repeat its work.
+#[derive(Clone, Copy, Default)]
+struct Due(Option<Instant>);
+
+impl Due {
+    fn is_now(self) -> bool {
+        self.0.is_none_or(|due| due <= clock::now())
+    }
+
+    fn after(started: Instant, (seconds, multiple): Pace) -> Self {
+        Self(Some(clock::now() + Duration::from_secs(seconds).max(started.elapsed() * multiple)))
+    }
+}
+
+#[derive(Default)]
+struct Schedule {
+    leases: Due,
+    users: Due,
+    hashes: Due,
+}
+
+/// Follows while the store is no primary. Never returns.
+pub(crate) async fn run(leader: &Leader) {
+    let (mut retries, mut schedule, mut seeding) =
+        (RECONNECT.retries(), Schedule::default(), Due::default());
+    for url in leader.source.urls.iter().cycle() {
+        leader.wait_for(|it| it.role() != Role::Primary && it.halted.is_empty()).await;
+        let started = clock::now();
+        let Err(error) = tokio::select! {
+            failure = follow(leader, url, &mut schedule, &mut seeding) => failure,
+            record = leader.wait_for(|it| it.role() == Role::Primary || !it.halted.is_empty()) => {
+                if !record.halted.is_empty() {
+                    tracing::error!(why = record.halted, "the standby has stopped, and keeps its data");
+                }
+                continue;
+            }
+        };
+        leader.set_seeding(false);
+        leader.report(Task::Revisions, Some(&error));
+        halt_if_diverged(leader, &error).await;
+        if started.elapsed() > 2 * RECONNECT.max {
+            retries.reset();
+        }
+        tokio::time::sleep(retries.failed()).await;
+    }
+}
+
+pub(crate) async fn halt_if_diverged(leader: &Leader, error: &Error) {
+    let Error::Diverged(why) = error else { return };
+    tracing::error!(why, "the standby stops, and keeps its data");
+    // The evidence may not come again, so this is tried for as long as this member leads.
+    let is_due = || {
+        let record = leader.replica.record();
+        record.role() == Role::Standby && record.halted.is_empty()
+    };
+    while is_due() && leader.propose(Change::Halt(why.clone())).await.is_err() {
+        tokio::time::sleep(RECONNECT.min).await;
+    }
+}
+
+async fn follow(
+    leader: &Leader,
+    url: &str,
+    schedule: &mut Schedule,
+    seeding: &mut Due,
+) -> Result<Infallible, Error> {
+    // An earlier proposal may have timed out and still be applied.
+    leader.replica.barrier().await?;
+    let link = &leader.source.connect(url).await?;
+    if leader.replica.record().role() == Role::Fenced {
+        follow_successor(leader, link).await?;
+    }
+    let status = link.status().await?;
+    check::version(url, &status)?;
+    leader.check_cluster(url, status.header.unwrap_or_default().cluster_id)?;
+    link.check_rights().await?;
+    if leader.replica.record().cluster_id == 0 {
+        seed(leader, link, seeding).await?;
+    }
+    poll(leader, link).await?;
+    let copying = async {
+        loop {
+            revisions::copy(leader, link).await?;
+            seed(leader, link, seeding).await?;
+        }
+    };
+    tokio::select! {
+        failure = copying => failure,
+        failure = keep_polling(leader, link) => failure,
+        failure = run_schedule(leader, link, schedule) => failure,
+    }
+}
+
+/// Makes a fenced store the standby of the one that took over at its fence. That one has all of its
+/// revisions, which a forced one may not.
+async fn follow_successor(leader: &Leader, link: &Link) -> Result<(), Error> {
+    let fence = leader.replica.record().fence;
+    let Some(successor) = link.record().await?.filter(|it| it.promoted_by == fence) else {
+        return Err(Error::Blocked(format!(
+            "this store is fenced, and {} has not taken over from it without --force",
+            link.url
+        )));
+    };
+    leader.forget();
+    leader.propose(Change::Begin(Begin { fence, cluster_id: successor.cluster_id })).await
+}
+
+async fn seed(leader: &Leader, link: &Link, due: &mut Due) -> Result<(), Error> {
+    tokio::time::sleep_until(due.0.unwrap_or_else(clock::now)).await;
+    let (_copying, started) = (leader.copying.lock().await, clock::now());
+    leader.set_seeding(true);
+    let result = seed::seed(leader, link).await;
+    leader.set_seeding(false);
+    *due = Due::after(started, SEED_AGAIN);
+    result
+}
+
+/// Reads the source's position, and repeats its compaction.
+async fn poll(leader: &Leader, link: &Link) -> Result<(), Error> {
+    let polling = async {
+        leader.observe(link).await?;
+        let known = leader.replica.read(Machine::compacted_revision);
+        match link.compacted_above(known).await? {
+            Some(revision) => compact(leader, revision).await,
+            None => Ok(()),
+        }
+    };
+    match polling.await {
+        // The fence is this standby's own.
+        Err(Error::Source(source::Error::NotPrimary(_)))
+            if leader.replica.record().promotion.is_some() =>
+        {
+            Ok(())
+        }
+        result => result,
+    }
+}
+
+async fn keep_polling(leader: &Leader, link: &Link) -> Result<Infallible, Error> {
+    let mut saved = clock::now();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let polled = poll(leader, link).await;
+        // Seeding may outlast the connection or the token, and its end holds up all proposals.
+        if leader.is_seeding() && !matches!(polled, Err(Error::Diverged(_))) {
+            continue;
+        }
+        polled?;
+        if saved.elapsed() >= SAVE_INTERVAL {
+            saved = clock::now();
+            leader.propose(Change::Observed(leader.position())).await?;
+        }
+    }
+}
+
+/// Runs the tasks that are due. Only a divergence ends the connection.
+async fn run_schedule(
+    leader: &Leader,
+    link: &Link,
+    due: &mut Schedule,
+) -> Result<Infallible, Error> {
+    let mut ticks = clock::every(POLL_INTERVAL);
+    let mut was_verified = false;
+    loop {
+        ticks.tick().await;
+        let _copying = leader.copying.lock().await;
+        let record = leader.replica.record();
+        // A promotion does all of this itself.
+        if record.promotion.is_some() {
+            continue;
+        }
+        let (started, is_due) = (clock::now(), due.leases.is_now());
+        let copied = leases::copy(
+            leader,
+            link,
+            if is_due { leases::Scope::New } else { leases::Scope::Unknown },
+        )
+        .await;
+        if is_due {
+            due.leases = Due::after(started, LEASES);
+        }
+        if is_due || copied.is_err() {
+            leader.report(Task::Leases, copied.as_ref().err());
+        }
+        if due.users.is_now() {
+            let started = clock::now();
+            let copied = users::copy(leader, link).await;
+            due.users =
+                Due::after(started, if matches!(copied, Ok(false)) { USERS_UNTOLD } else { USERS });
+            leader.report(Task::Users, copied.as_ref().err());
+        }
+        // A new seed is compared at once.
+        if due.hashes.is_now() || (was_verified && record.verified.is_none()) {
+            let started = clock::now();
+            let verified = verify::verify(leader, link).await;
+            due.hashes = Due::after(
+                started,
+                if matches!(verified, Ok(true)) { HASHES } else { HASHES_AGAIN },
+            );
+            if let Err(error @ Error::Diverged(_)) = verified {
+                return Err(error);
+            }
+            leader.report(Task::Hashes, verified.as_ref().err());
+        }
+        was_verified = leader.replica.record().verified.is_some();
+    }
+}

@@ -1,0 +1,113 @@
+//! Proposes the source's revisions as they arrive.
+
+use std::time::Duration;
+
+use kijabi_machine::state::Table;
+use kijabi_machine::{Machine, Row};
+use kijabi_proto::mvccpb::event::EventType;
+use kijabi_proto::mvccpb::{Event, KeyValue};
+use kijabi_proto::standby::command::Change;
+use kijabi_proto::standby::{self as pb, Part, Stage};
+use prost::Message as _;
+
+use crate::check;
+use crate::error::Error;
+use crate::leader::{Leader, Task};
+use crate::source::{self, Batch, Link, Revisions, revision_of};
+
+/// How long a watch may be silent about revisions that the source is known to have.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+/// Copies until the source has compacted what comes next.
+pub(super) async fn copy(leader: &Leader, link: &Link) -> Result<(), Error> {
+    let mut fragment = false;
+    loop {
+        // At the last revision, not after it. Earlier versions of etcd drop the deletions of the
+        // compacted revision, so a watch that began there would miss them (etcd#18089).
+        let resumed = leader.revision();
+        let revisions = link.revisions(resumed, fragment).await?;
+        let Err(error) = propose_all(leader, revisions, resumed).await;
+        match error {
+            Error::Source(source::Error::Compacted) => return Ok(()),
+            Error::Source(source::Error::TooLarge) if !fragment => fragment = true,
+            Error::Source(gap @ source::Error::Gap { after, .. }) => {
+                let is_compacted = link.compacted_above(after).await?.is_some();
+                return if is_compacted { Ok(()) } else { Err(Error::Diverged(gap.to_string())) };
+            }
+            error => return Err(error),
+        }
+    }
+}
+
+async fn propose_all(
+    leader: &Leader,
+    mut revisions: Revisions,
+    resumed: i64,
+) -> Result<std::convert::Infallible, Error> {
+    let (mut parts, mut bytes, mut is_first) = (0, 0, true);
+    if leader.source_revision() <= resumed {
+        leader.report(Task::Revisions, None);
+    }
+    loop {
+        let is_behind = leader.source_revision() > leader.revision();
+        let Batch { mut events, is_whole } =
+            match tokio::time::timeout(SILENCE_MAX, revisions.next()).await {
+                Ok(batch) => batch?,
+                Err(_) if is_behind => {
+                    return Err(Error::Transient("the source's watch is silent".into()));
+                }
+                Err(_) => continue,
+            };
+        let repeated = events.partition_point(|event| revision_of(event) == resumed);
+        if std::mem::take(&mut is_first) {
+            check_repeated(leader, &events[..repeated])?;
+        }
+        events.drain(..repeated);
+        if events.is_empty() {
+            continue;
+        }
+        bytes += events.iter().map(|event| event.encoded_len() as u64).sum::<u64>();
+        // Deletions are the source's way out of a full quota.
+        if events.iter().any(|event| event.r#type() == EventType::Put) {
+            check_room(leader, leader.replica.read(Machine::live_bytes) + bytes)?;
+        }
+        if is_whole {
+            leader.propose(Change::Revisions(pb::Revisions { parts, events })).await?;
+            (parts, bytes) = (0, 0);
+            leader.report(Task::Revisions, None);
+        } else {
+            let part = Some(Part { events, rows: Vec::new() });
+            leader.propose(Change::Stage(Stage { number: parts, part })).await?;
+            parts += 1;
+        }
+    }
+}
+
+/// Checks that the cluster can hold a copy of `bytes`.
+pub(super) fn check_room(leader: &Leader, bytes: u64) -> Result<(), Error> {
+    if !leader.replica.has_disk_space() {
+        return Err(Error::Blocked("the standby's disk is full".into()));
+    }
+    check::quota(leader.replica.config(), bytes)
+}
+
+/// Compares the first event of the revision at which the watch resumed with the copy.
+fn check_repeated(leader: &Leader, events: &[Event]) -> Result<(), Error> {
+    let Some(event @ Event { kv: Some(kv), .. }) = events.first() else { return Ok(()) };
+    let (state, compacted) = leader.replica.read(|it| (it.state(), it.compacted_revision()));
+    let is_deletion = event.r#type() == EventType::Delete;
+    let record = state.get(Table::Key, &Row::new(kv.mod_revision, 0, is_deletion).key());
+    let record = record.map_err(|error| Error::Transient(error.to_string()))?;
+    let expected = if is_deletion {
+        KeyValue { key: kv.key.clone(), ..KeyValue::default() }
+    } else {
+        kv.clone()
+    };
+    if compacted >= kv.mod_revision || record.is_some_and(|it| it == expected.encode_to_vec()) {
+        return Ok(());
+    }
+    let revision = kv.mod_revision;
+    Err(Error::Diverged(format!(
+        "the source was restored: its revision {revision} is not the copy's"
+    )))
+}

@@ -1,0 +1,144 @@
+//! Seeds the copy from a snapshot, whose rows go through the Raft log. The old copy stays until the
+//! last entry replaces it.
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kijabi_base::limits::{BATCH_BYTES_MAX, SNAPSHOT_DISK_RESERVE_BYTES};
+use kijabi_base::tasks;
+use kijabi_machine::exchange::{Bucket, Taking};
+use kijabi_machine::state::{StateBatch, Table};
+use kijabi_machine::{Machine, Row};
+use kijabi_proto::standby::command::Change;
+use kijabi_proto::standby::{self as pb, Install, Part, Position, Stage};
+use kijabi_server::backup::SnapshotFile;
+use kijabi_server::standby::Replica;
+use prost::Message as _;
+use tokio::sync::mpsc;
+
+use super::revisions::check_room;
+use crate::error::Error;
+use crate::leader::Leader;
+use crate::source::Link;
+
+pub(super) const AUTH_BUCKETS: [Bucket; 3] = [Bucket::Auth, Bucket::AuthUsers, Bucket::AuthRoles];
+/// Parts that are read ahead of the log.
+const PARTS_AHEAD_MAX: usize = 2;
+/// Beside the file, the data is on the disk staged, installed, and in part in the log.
+const DISK_COPIES: u64 = 3;
+const INSTALL_POLL: Duration = Duration::from_millis(100);
+
+/// A downloaded snapshot, which is removed when this is dropped.
+pub(super) struct Download {
+    file: SnapshotFile,
+    _directory: tempfile::TempDir,
+}
+
+pub(super) async fn seed(leader: &Leader, link: &Link) -> Result<(), Error> {
+    let head = leader.observe(link).await?;
+    let bytes = link.status().await?.db_size_in_use.unsigned_abs();
+    check_room(leader, bytes)?;
+    tracing::info!(source = link.url, revision = head.revision, bytes, "seeding the standby");
+    let download = Download::new(leader, link, bytes.saturating_mul(DISK_COPIES)).await?;
+    let (replica, (sender, mut staged)) = (leader.replica.clone(), mpsc::channel(PARTS_AHEAD_MAX));
+    let reading = tasks::blocking(move || read(&download, &replica, &sender));
+    let (mut parts, mut bytes) = (0, 0);
+    while let Some(part) = staged.recv().await {
+        bytes += part.rows.iter().map(|row| (row.key.len() + row.value.len()) as u64).sum::<u64>();
+        check_room(leader, bytes)?;
+        leader.propose(Change::Stage(Stage { number: parts, part: Some(part) })).await?;
+        parts += 1;
+    }
+    let revision = reading.await.map_err(|error| Error::Transient(error.to_string()))??;
+    if revision < head.revision {
+        return Err(Error::Transient(format!("{} has sent an outdated snapshot", link.url)));
+    }
+    let raft_index = head.raft_index.unwrap_or(0);
+    let source = Some(Position { raft_term: head.raft_term, raft_index, current_ms: head.time_ms });
+    let install = Install { parts, revision, cluster_id: head.cluster_id, source };
+    // The proposal's result is lost with the state that it replaces, and may take minutes.
+    let _ = leader.propose(Change::Install(install)).await;
+    while leader.replica.barrier().await.is_err() {
+        tokio::time::sleep(INSTALL_POLL).await;
+    }
+    if leader.replica.record().parts > 0 {
+        return Err(Error::Transient("the snapshot was not installed".into()));
+    }
+    tracing::info!(revision, "the standby is seeded");
+    Ok(())
+}
+
+/// Sends the snapshot's rows in parts, and returns its revision.
+fn read(download: &Download, replica: &Replica, parts: &mpsc::Sender<Part>) -> Result<i64, Error> {
+    let (mut importer, mut part, mut bytes) = (Taking::default(), Part::default(), 0);
+    let send = |part| parts.blocking_send(part).map_err(|_| Error::Transient("cancelled".into()));
+    let copied = replica.read(Machine::revision);
+    for bucket in [Bucket::Key, Bucket::Meta, Bucket::Lease].into_iter().chain(AUTH_BUCKETS) {
+        download.scan(bucket, |row| {
+            let imported = importer.row(bucket, &row.key, &row.value, &mut StateBatch::default());
+            imported.map_err(|error| Error::Blocked(format!("the source's snapshot: {error}")))?;
+            if bucket == Bucket::Key {
+                check_history(replica, copied, &row)?;
+            }
+            bytes += row.encoded_len();
+            part.rows.push(row);
+            if bytes >= BATCH_BYTES_MAX {
+                bytes = 0;
+                send(std::mem::take(&mut part))?;
+            }
+            Ok(())
+        })?;
+    }
+    send(part).map(|()| importer.revision())
+}
+
+/// Checks that a row up to the `copied` revision is the copy's own, unless that has compacted it.
+fn check_history(replica: &Replica, copied: i64, row: &pb::Row) -> Result<(), Error> {
+    // A restore leaves an empty row.
+    let parsed = Row::parse(&row.key).filter(|it| it.main <= copied && !row.value.is_empty());
+    let Some(Row { main, .. }) = parsed else { return Ok(()) };
+    let own = replica.read(Machine::state).get(Table::Key, &row.key);
+    let is_own = match own.map_err(|error| Error::Transient(error.to_string()))? {
+        Some(own) => own == row.value,
+        None => main <= replica.read(Machine::compacted_revision),
+    };
+    if is_own {
+        return Ok(());
+    }
+    Err(Error::Diverged(format!("the source was restored: its revision {main} is not the copy's")))
+}
+
+// === impl Download ===
+
+impl Download {
+    /// Downloads a snapshot, if `spare_bytes` stay free beside it.
+    pub(super) async fn new(leader: &Leader, link: &Link, spare_bytes: u64) -> Result<Self, Error> {
+        let needed = spare_bytes.saturating_add(SNAPSHOT_DISK_RESERVE_BYTES);
+        let Some(bytes_max) = leader.replica.free_bytes().unwrap_or(u64::MAX).checked_sub(needed)
+        else {
+            return Err(Error::Blocked(format!(
+                "the standby's disk needs {needed} free bytes beside the source's snapshot"
+            )));
+        };
+        let directory =
+            leader.replica.scratch().map_err(|error| Error::Transient(error.to_string()))?;
+        let file = link.snapshot(&directory.path().join("snapshot"), bytes_max).await?;
+        Ok(Self { file, _directory: directory })
+    }
+
+    /// Visits the rows of a bucket. It blocks.
+    pub(super) fn scan(
+        &self,
+        bucket: Bucket,
+        mut visit: impl FnMut(pb::Row) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut result = Ok(());
+        let scanned = self.file.scan(bucket, &mut |key, value| {
+            let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+            result = visit(pb::Row { bucket: bucket.name().to_owned(), key, value });
+            if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        scanned.map_err(|error| Error::Transient(error.to_string())).and(result)
+    }
+}

@@ -1,0 +1,32 @@
+//! A standby: a cluster that follows another etcd or Kijabi, verifies its copy, and takes over at
+//! an operator's command. docs/design/standby.md has the safety argument.
+//!
+//! Everything here runs on the standby's leader. The role and its commands are in the state
+//! machine. `source` only reads a store, and knows nothing of the standby.
+
+mod check;
+mod error;
+mod follow;
+mod follower;
+mod leader;
+mod metrics;
+mod promote;
+mod source;
+mod state;
+
+use std::sync::Arc;
+
+use kijabi_server::config::Options;
+use kijabi_server::{Config, Member, StartError};
+
+#[doc(hidden)]
+pub use self::state::State;
+
+/// Starts a member, which belongs to a standby if `options` name a source.
+pub async fn start(config: Config, options: Options) -> Result<Member, StartError> {
+    if options.standby.endpoints.is_empty() {
+        return Member::start_with(config, options).await;
+    }
+    let follower = Arc::new(follower::Standby(source::Source::new(&options.standby)));
+    Member::start_standby(config, options, follower).await
+}

@@ -1,0 +1,138 @@
+//! Finds every member of the source before a promotion, and how it can be fenced.
+//!
+//! A URL counts only if the member answers there with its own id. Otherwise a port that was never
+//! the member's would later be taken as proof that it has stopped.
+
+use futures::future::join_all;
+use http::uri::PathAndQuery;
+use kijabi_proto::TXNS_PATH;
+use kijabi_proto::command::{TxnsRequest, TxnsResponse};
+use kijabi_proto::etcdserverpb::Member;
+use kijabi_proto::standby::Promotion;
+use tonic::{Code, Status};
+use tonic_prost::ProstCodec;
+
+use super::stopped::{Port, probe};
+use super::{fence, refuse};
+use crate::check::resolve;
+use crate::error::Error;
+use crate::leader::Leader;
+use crate::source::{Link, Source};
+
+/// Returns a connection to a voter, and a promotion without its token.
+pub(super) async fn find(leader: &Leader) -> Result<(Link, Promotion), Error> {
+    let link = connect(leader).await?;
+    let is_etcd = link.record().await?.is_none();
+    if is_etcd && is_kijabi(&link).await? {
+        return refuse(format!("{} is a Kijabi that cannot be fenced: upgrade it first", link.url));
+    }
+    if is_etcd && !fence::alarms(&link).await?.is_empty() {
+        return refuse("the source has a CORRUPT alarm, perhaps of another standby");
+    }
+    let (members, mut promotion) =
+        (link.members().await?, Promotion { is_etcd, ..Promotion::default() });
+    let found =
+        join_all(members.iter().map(|member| locate(&leader.source, member, is_etcd))).await;
+    for (member, found) in members.iter().zip(found) {
+        match found {
+            Found::Running(url) => promotion.running.push(url),
+            // A Kijabi that is down may be of a version that ignores the fence.
+            Found::Stopped(url) if is_etcd => promotion.stopped.push(url),
+            _ => {
+                return refuse(format!(
+                    "member {:x} of the source ({:?} at {}) does not answer, or cannot be fenced: \
+                     start or upgrade it, name it in --standby-of, or remove it from the source",
+                    member.id,
+                    member.name,
+                    member.client_ur_ls.join(", ")
+                ));
+            }
+        }
+    }
+    if promotion.running.len() <= promotion.stopped.len() {
+        return refuse("most members of the source cannot be reached: name them in --standby-of");
+    }
+    Ok((link, promotion))
+}
+
+async fn connect(leader: &Leader) -> Result<Link, Error> {
+    let mut failures = Vec::new();
+    for url in &leader.source.urls {
+        let connecting = async {
+            let link = leader.source.connect(url).await?;
+            leader.observe(&link).await.map(|_| link)
+        };
+        match connecting.await {
+            Ok(link) => return Ok(link),
+            Err(error @ Error::Diverged(_)) => return Err(error),
+            Err(error) => failures.push(error.to_string()),
+        }
+    }
+    refuse(format!("{}. If the source is lost, use --force", failures.join("; ")))
+}
+
+/// An earlier Kijabi expires leases in spite of an alarm. Its call for several transactions tells
+/// it from etcd.
+async fn is_kijabi(link: &Link) -> Result<bool, Error> {
+    let mut client = tonic::client::Grpc::new(link.connection.channel());
+    let calling = async {
+        client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let (path, codec) =
+            (PathAndQuery::from_static(TXNS_PATH), ProstCodec::<_, TxnsResponse>::default());
+        client.unary(link.request(TxnsRequest::default()), path, codec).await
+    };
+    match link.call(calling).await {
+        Err(error) if error.has_code(Code::Unimplemented) => Ok(false),
+        answer => Ok(answer.map(|_| true)?),
+    }
+}
+
+enum Found {
+    Running(String),
+    Stopped(String),
+    Unknown,
+}
+
+/// Tries the member's own URLs first, because an endpoint may be a balancer, which never stops.
+async fn locate(source: &Source, member: &Member, is_etcd: bool) -> Found {
+    let mut advertised = Vec::new();
+    for url in &member.client_ur_ls {
+        if may_log_in(source, url).await {
+            advertised.push(url);
+        }
+    }
+    for url in advertised.iter().copied().chain(&source.urls) {
+        if let Ok(link) = source.connect(url).await
+            && link
+                .status()
+                .await
+                .is_ok_and(|it| it.header.is_some_and(|it| it.member_id == member.id))
+            && link.record().await.is_ok_and(|record| record.is_none() == is_etcd)
+        {
+            return Found::Running(url.clone());
+        }
+    }
+    for url in &advertised {
+        if probe(url).await != Port::Refuses {
+            return Found::Unknown;
+        }
+    }
+    advertised.first().map_or(Found::Unknown, |url| Found::Stopped((*url).clone()))
+}
+
+/// Whether a URL that the source advertises is as well protected as the endpoints, and means the
+/// same machine here as there.
+async fn may_log_in(source: &Source, url: &str) -> bool {
+    let (is_secure, is_here) = (url.starts_with("https:"), is_local(url).await);
+    for endpoint in &source.urls {
+        if (is_secure || !endpoint.starts_with("https:")) && (!is_here || is_local(endpoint).await)
+        {
+            return true;
+        }
+    }
+    false
+}
+
+async fn is_local(url: &str) -> bool {
+    url.starts_with("unix") || resolve(url).await.iter().any(|it| it.ip().is_loopback())
+}
