@@ -1,0 +1,11 @@
+//! A standby against Kijabi and the real etcd, with its members in this process.
+#![allow(clippy::unwrap_used, reason = "a test may")]
+
+mod bad_input;
+mod follow;
+mod promote;
+mod promote_etcd;
+mod relay;
+mod rules;
+mod support;
+mod verify;

@@ -1,0 +1,102 @@
+//! Promotion from the real etcd, which has to stop.
+
+use etcd_client::{AlarmAction, AlarmOptions, AlarmType};
+use kijabi_proto::standby::promote_request::Step;
+use kijabi_standby::State;
+
+use crate::promote::{assert_continues, hold_leases, write_until_fenced};
+use crate::support::*;
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
+async fn a_move_waits_for_every_member_and_loses_nothing() {
+    let mut etcd = Etcd::cluster(3).await;
+    let mut new = Cluster::standby(1, &etcd[0].url).await;
+    let mut writer = client(&etcd[1].url).await;
+    let leases = hold_leases(&mut writer).await;
+    let writing = write_until_fenced(writer);
+    let token = new.fence_source().await;
+    let written = writing.await.unwrap();
+    assert_eq!(new.commit(token, true).await.unwrap().len(), 3);
+    etcd[0].kill();
+    etcd[1].kill();
+    etcd[2].signal("STOP");
+    let only_the_hung = Ok(vec![etcd[2].url.clone()]);
+    eventually("two have stopped", async || {
+        (new.commit(token, true).await == only_the_hung).then_some(())
+    })
+    .await;
+    assert_eq!(new.commit(token, true).await, only_the_hung);
+    etcd[2].kill();
+    eventually("it commits", async || {
+        new.commit(token, false).await.unwrap().is_empty().then_some(())
+    })
+    .await;
+    assert_continues(new.url(0), &written, leases).await;
+
+    futures::future::join_all(etcd.iter_mut().map(Etcd::start)).await;
+    let refusal = client(&etcd[0].url).await.put("k", "v", None).await.unwrap_err();
+    assert!(refusal.to_string().contains("corrupt cluster"), "{refusal}");
+    new.stop().await;
+}
+
+/// etcd closes its port at once, and renews leases for seconds more.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
+async fn no_renewal_at_a_stopping_etcd_comes_after_the_promotion() {
+    let etcd = Etcd::single().await;
+    let mut holder = client(&etcd.url).await;
+    let lease = holder.lease_grant(60, None).await.unwrap().id();
+    let (mut keeper, mut renewals) = holder.lease_keep_alive(lease).await.unwrap();
+    let mut new = Cluster::standby(1, &etcd.url).await;
+    let token = new.fence_source().await;
+    etcd.signal("TERM");
+    eventually("it commits", async || {
+        new.commit(token, true).await.unwrap().is_empty().then_some(())
+    })
+    .await;
+    let is_renewed =
+        keeper.keep_alive().await.is_ok() && matches!(renewals.message().await, Ok(Some(_)));
+    assert!(!is_renewed);
+    new.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
+async fn an_abort_disarms_the_alarm_even_of_an_etcd_that_had_stopped() {
+    let mut etcd = Etcd::single().await;
+    let mut new = Cluster::standby(1, &etcd.url).await;
+    new.fence_source().await;
+    new.step(Step::Abort).await.unwrap();
+    put(&mut client(&etcd.url).await, "k", "1").await;
+    let token = new.fence_source().await;
+    etcd.kill();
+    assert!(new.step(Step::Abort).await.unwrap_err().contains("will be lifted"));
+    assert!(new.commit(token, true).await.is_err());
+    etcd.start().await;
+    new.reaches(State::Following).await;
+    put(&mut client(&etcd.url).await, "k", "2").await;
+    becomes_equal(new.url(0), &etcd.url).await;
+    new.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
+async fn another_alarm_refuses_a_promotion_and_a_disarmed_one_aborts_it() {
+    let etcd = Etcd::single().await;
+    let (mut new, mut operator) = (Cluster::standby(1, &etcd.url).await, client(&etcd.url).await);
+    let mut alarm = async |action, member| {
+        let mut options = AlarmOptions::new();
+        options.with_member(member);
+        operator.alarm(action, AlarmType::Corrupt, Some(options)).await.unwrap();
+    };
+    alarm(AlarmAction::Activate, 7).await;
+    assert!(new.step(Step::Prepare).await.unwrap_err().contains("has a CORRUPT alarm"));
+    alarm(AlarmAction::Deactivate, 7).await;
+    let token = new.fence_source().await;
+    alarm(AlarmAction::Deactivate, token).await;
+    new.reaches(State::Following).await;
+    drop(etcd);
+    assert_eq!(new.commit(token, true).await, Err("the promotion has been aborted".into()));
+    new.stop().await;
+}

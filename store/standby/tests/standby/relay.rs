@@ -1,0 +1,90 @@
+//! A TCP relay before the source, which can be cut, and can alter what the source sends.
+
+use std::sync::Arc;
+
+use kijabi_base::tasks::{self, Shutdown};
+use parking_lot::Mutex;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+
+#[derive(Default)]
+struct Settings {
+    /// Triggered while it is cut.
+    connections: Shutdown,
+    replacement: Option<(Vec<u8>, Vec<u8>)>,
+}
+
+pub(crate) struct Relay {
+    pub(crate) url: String,
+    settings: Arc<Mutex<Settings>>,
+    stop: Shutdown,
+}
+
+impl Relay {
+    pub(crate) async fn start(to: &str) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let relay = Self { url, settings: Arc::default(), stop: Shutdown::new() };
+        let (settings, to) =
+            (Arc::clone(&relay.settings), to.trim_start_matches("http://").to_owned());
+        tasks::spawn_until("relay", relay.stop.clone(), async move {
+            while let Ok((client, _)) = listener.accept().await {
+                let (cut, copying) = (
+                    settings.lock().connections.clone(),
+                    copy(client, to.clone(), Arc::clone(&settings)),
+                );
+                if !cut.is_triggered() {
+                    tasks::spawn_until("relayed", cut, async { _ = copying.await });
+                }
+            }
+        });
+        relay
+    }
+
+    pub(crate) fn cut(&self) {
+        self.settings.lock().connections.trigger();
+    }
+
+    pub(crate) fn heal(&self) {
+        self.settings.lock().connections = Shutdown::new();
+    }
+
+    /// Replaces bytes by as many others, wherever one read from the source has them.
+    pub(crate) fn replace(&self, from: &[u8], to: &[u8]) {
+        self.settings.lock().replacement = Some((from.to_vec(), to.to_vec()));
+    }
+}
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        self.stop.trigger();
+        self.cut();
+    }
+}
+
+async fn copy(
+    mut client: TcpStream,
+    to: String,
+    settings: Arc<Mutex<Settings>>,
+) -> std::io::Result<()> {
+    let mut server = TcpStream::connect(to).await?;
+    client.set_nodelay(true).and(server.set_nodelay(true))?;
+    let ((mut requests, mut to_client), (mut responses, mut to_server)) =
+        (client.split(), server.split());
+    let responding = async {
+        let mut buffer = vec![0; 64 << 10];
+        while let length @ 1.. = responses.read(&mut buffer).await? {
+            if let Some((from, to)) = &settings.lock().replacement
+                && let Some(at) = buffer[..length].windows(from.len()).position(|it| it == from)
+            {
+                buffer[at..at + to.len()].copy_from_slice(to);
+            }
+            to_client.write_all(&buffer[..length]).await?;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        ended = tokio::io::copy(&mut requests, &mut to_server) => ended.map(drop),
+        ended = responding => ended,
+    }
+}
