@@ -127,6 +127,6 @@ async fn force(leader: &mut Leader<'_>) -> anyhow::Result<()> {
         ));
     }
     say(format_args!("verified: {}", status::verified(&record)));
-    say(format_args!("the source is not fenced: do not start it again"));
+    say(format_args!("do not let the source serve again: it may still take writes"));
     Ok(())
 }

@@ -23,6 +23,11 @@ use crate::leader::{Leader, Task};
 use crate::source::{self, Link};
 
 const RECONNECT: Backoff = Backoff { min: Duration::from_millis(50), max: Duration::from_secs(2) };
+/// The pause while an operator is needed. Each attempt costs the source a login and a scan.
+const BLOCKED_PAUSE: Duration = Duration::from_secs(5);
+/// With more revisions to catch up, a snapshot is cheaper. For each 1,000 that etcd sends to a
+/// watcher, it reads all the remaining ones, and its writes wait meanwhile.
+const ETCD_BACKLOG_MAX: i64 = 50_000;
 /// How often the source's revision and compaction are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the position is saved for the next leader.
@@ -84,7 +89,8 @@ pub(crate) async fn run(leader: &Leader) {
         if started.elapsed() > 2 * RECONNECT.max {
             retries.reset();
         }
-        tokio::time::sleep(retries.failed()).await;
+        let is_blocked = error.needs_operator();
+        tokio::time::sleep(if is_blocked { BLOCKED_PAUSE } else { retries.failed() }).await;
     }
 }
 
@@ -117,11 +123,16 @@ async fn follow(
     check::version(url, &status)?;
     leader.check_cluster(url, status.header.unwrap_or_default().cluster_id)?;
     link.check_rights().await?;
-    if leader.replica.record().cluster_id == 0 {
+    let is_new = leader.replica.record().cluster_id == 0;
+    if is_new {
         seed(leader, link, seeding).await?;
     }
     poll(leader, link).await?;
+    let is_far_behind = !is_new && leader.source_revision() - leader.revision() > ETCD_BACKLOG_MAX;
     let copying = async {
+        if is_far_behind && link.record().await?.is_none() {
+            seed(leader, link, seeding).await?;
+        }
         loop {
             revisions::copy(leader, link).await?;
             seed(leader, link, seeding).await?;

@@ -34,6 +34,15 @@ pub(super) async fn copy(leader: &Leader, link: &Link) -> Result<(), Error> {
                 let is_compacted = link.compacted_above(after).await?.is_some();
                 return if is_compacted { Ok(()) } else { Err(Error::Diverged(gap.to_string())) };
             }
+            // A compaction since the last poll may have taken the revision's first event.
+            Error::Diverged(why) => {
+                let is_compacted = link.compacted_above(resumed - 1).await? == Some(resumed);
+                return Err(if is_compacted {
+                    Error::Transient(why)
+                } else {
+                    Error::Diverged(why)
+                });
+            }
             error => return Err(error),
         }
     }

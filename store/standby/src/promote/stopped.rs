@@ -19,8 +19,8 @@ use crate::source::{self, Source};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Without a stream of its own, it waits this long instead. etcd's default is 7 seconds.
-const DRAIN: Duration = Duration::from_secs(15);
+/// Without a stream of its own, it waits this long instead. etcd can take 14 seconds to stop.
+const DRAIN: Duration = Duration::from_secs(20);
 /// How long one call waits for the members.
 const WAIT: Duration = Duration::from_secs(1);
 

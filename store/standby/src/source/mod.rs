@@ -85,7 +85,10 @@ impl Error {
             AuthFailed, Compacted, NotSupportedForLearner, PermissionDenied, UserEmpty,
             UserNotFound,
         };
-        let is = |error: EtcdError| status.message().ends_with(error.text());
+        // etcd 3.4 begins some of these with "auth:".
+        let is = |error: EtcdError| {
+            status.message().ends_with(error.text().trim_start_matches("etcdserver"))
+        };
         let mut cause: &dyn std::error::Error = status;
         while let Some(source) = cause.source() {
             cause = source;
