@@ -3,6 +3,7 @@
 
 pub(crate) mod leases;
 mod revisions;
+mod schedule;
 mod seed;
 pub(crate) mod users;
 pub(crate) mod verify;
@@ -11,11 +12,12 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use kijabi_base::backoff::Backoff;
-use kijabi_base::clock::{self, Instant};
+use kijabi_base::clock;
 use kijabi_machine::Machine;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{Begin, Role};
 
+use self::schedule::{Due, SEED_AGAIN, Schedule};
 use self::verify::compact;
 use crate::check;
 use crate::error::Error;
@@ -32,40 +34,6 @@ const ETCD_BACKLOG_MAX: i64 = 50_000;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the position is saved for the next leader.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The least pause between two runs of a task, in seconds and as a multiple of its duration. The
-/// multiple bounds its share of one of the source's cores.
-type Pace = (u64, u32);
-const LEASES: Pace = (5, 100);
-const USERS: Pace = (5, 20);
-/// etcd 3.4 sends a snapshot each time.
-const USERS_UNTOLD: Pace = (30, 100);
-const HASHES: Pace = (30, 100);
-/// After a comparison that failed or told nothing.
-const HASHES_AGAIN: Pace = (2, 20);
-const SEED_AGAIN: Pace = (0, 2);
-
-/// When a costly task may run again. It outlasts connections, so that a bad network does not make
-/// the source repeat its work.
-#[derive(Clone, Copy, Default)]
-struct Due(Option<Instant>);
-
-impl Due {
-    fn is_now(self) -> bool {
-        self.0.is_none_or(|due| due <= clock::now())
-    }
-
-    fn after(started: Instant, (seconds, multiple): Pace) -> Self {
-        Self(Some(clock::now() + Duration::from_secs(seconds).max(started.elapsed() * multiple)))
-    }
-}
-
-#[derive(Default)]
-struct Schedule {
-    leases: Due,
-    users: Due,
-    hashes: Due,
-}
 
 /// Follows while the store is no primary. Never returns.
 pub(crate) async fn run(leader: &Leader) {
@@ -141,7 +109,7 @@ async fn follow(
     tokio::select! {
         failure = copying => failure,
         failure = keep_polling(leader, link) => failure,
-        failure = run_schedule(leader, link, schedule) => failure,
+        failure = schedule.run(leader, link) => failure,
     }
 }
 
@@ -160,12 +128,12 @@ async fn follow_successor(leader: &Leader, link: &Link) -> Result<(), Error> {
 }
 
 async fn seed(leader: &Leader, link: &Link, due: &mut Due) -> Result<(), Error> {
-    tokio::time::sleep_until(due.0.unwrap_or_else(clock::now)).await;
+    due.wait().await;
     let (_copying, started) = (leader.copying.lock().await, clock::now());
     leader.set_seeding(true);
     let result = seed::seed(leader, link).await;
     leader.set_seeding(false);
-    *due = Due::after(started, SEED_AGAIN);
+    *due = Due::after(started.elapsed(), SEED_AGAIN);
     result
 }
 
@@ -204,58 +172,5 @@ async fn keep_polling(leader: &Leader, link: &Link) -> Result<Infallible, Error>
             saved = clock::now();
             leader.propose(Change::Observed(leader.position())).await?;
         }
-    }
-}
-
-/// Runs the tasks that are due. Only a divergence ends the connection.
-async fn run_schedule(
-    leader: &Leader,
-    link: &Link,
-    due: &mut Schedule,
-) -> Result<Infallible, Error> {
-    let mut ticks = clock::every(POLL_INTERVAL);
-    let mut was_verified = false;
-    loop {
-        ticks.tick().await;
-        let _copying = leader.copying.lock().await;
-        let record = leader.replica.record();
-        // A promotion does all of this itself.
-        if record.promotion.is_some() {
-            continue;
-        }
-        let (started, is_due) = (clock::now(), due.leases.is_now());
-        let copied = leases::copy(
-            leader,
-            link,
-            if is_due { leases::Scope::New } else { leases::Scope::Unknown },
-        )
-        .await;
-        if is_due {
-            due.leases = Due::after(started, LEASES);
-        }
-        if is_due || copied.is_err() {
-            leader.report(Task::Leases, copied.as_ref().err());
-        }
-        if due.users.is_now() {
-            let started = clock::now();
-            let copied = users::copy(leader, link).await;
-            due.users =
-                Due::after(started, if matches!(copied, Ok(false)) { USERS_UNTOLD } else { USERS });
-            leader.report(Task::Users, copied.as_ref().err());
-        }
-        // A new seed is compared at once.
-        if due.hashes.is_now() || (was_verified && record.verified.is_none()) {
-            let started = clock::now();
-            let verified = verify::verify(leader, link).await;
-            due.hashes = Due::after(
-                started,
-                if matches!(verified, Ok(true)) { HASHES } else { HASHES_AGAIN },
-            );
-            if let Err(error @ Error::Diverged(_)) = verified {
-                return Err(error);
-            }
-            leader.report(Task::Hashes, verified.as_ref().err());
-        }
-        was_verified = leader.replica.record().verified.is_some();
     }
 }

@@ -1,6 +1,8 @@
 //! Compares the hashes of the copy and the source. They agree only at the same compacted revision,
 //! so the source's compactions are repeated here.
 
+use std::time::Duration;
+
 use kijabi_base::clock;
 use kijabi_machine::Machine;
 use kijabi_proto::etcdserverpb::RangeRequest;
@@ -39,11 +41,16 @@ pub(super) async fn compact(leader: &Leader, revision: i64) -> Result<(), Error>
     }
 }
 
-/// Compares, and records an agreement. Returns `false` if it has to be done again.
-pub(crate) async fn verify(leader: &Leader, link: &Link) -> Result<bool, Error> {
+/// Compares, and records an agreement. Returns `false` if it has to be done again. Adds the time
+/// that the source took to `hashing`.
+pub(crate) async fn verify(
+    leader: &Leader,
+    link: &Link,
+    hashing: &mut Duration,
+) -> Result<bool, Error> {
     let mut difference = String::new();
     for _ in 0..DIFFERENCES {
-        match compare(leader, link).await {
+        match compare(leader, link, hashing).await {
             Ok(Comparison::Agree(revision)) => {
                 let verified = Verified { revision, time_ms: clock::wall_ms() };
                 return leader.propose(Change::Verified(verified)).await.map(|()| true);
@@ -58,12 +65,18 @@ pub(crate) async fn verify(leader: &Leader, link: &Link) -> Result<bool, Error> 
     Err(Error::Diverged(difference))
 }
 
-async fn compare(leader: &Leader, link: &Link) -> Result<Comparison, Error> {
+async fn compare(
+    leader: &Leader,
+    link: &Link,
+    hashing: &mut Duration,
+) -> Result<Comparison, Error> {
     let (revision, compacted) = leader.replica.read(|it| (it.revision(), it.compacted_revision()));
     // Now the source's member has that revision too.
     leader.observe(link).await?;
     // For the compacted revision itself, etcd refuses or answers from before the compaction.
-    let theirs = link.hash(if revision > compacted { revision } else { 0 }).await?;
+    let (requested, started) = (if revision > compacted { revision } else { 0 }, clock::now());
+    let theirs = link.hash(requested).await?;
+    *hashing += started.elapsed();
     let revision = theirs.hash_revision;
     leader.reach(revision).await?;
     compact(leader, theirs.compact_revision).await?;

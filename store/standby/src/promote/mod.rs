@@ -208,7 +208,7 @@ async fn rehearse(leader: &Leader) -> Result<Promotion, Error> {
     let (link, promotion) = members::find(leader).await?;
     catch_up(leader, &link).await?;
     let mut attempts = 1..ATTEMPTS_MAX;
-    while !verify::verify(leader, &link).await? {
+    while !verify::verify(leader, &link, &mut Duration::default()).await? {
         if attempts.next().is_none() {
             return refuse("the source compacts too often for its hash to be compared");
         }
