@@ -14,8 +14,10 @@ use crate::kernel::{SECOND, outside, with};
 use crate::verdict::fail;
 
 struct Seen {
-    /// The machine that led in each term.
-    leaders: BTreeMap<u64, usize>,
+    /// The machine that led in each term, of the first cluster and of the second.
+    leaders: BTreeMap<(bool, u64), usize>,
+    /// The first machine of a second cluster.
+    second: usize,
     /// The machines whose files the schedule has damaged.
     damaged: BTreeSet<usize>,
     repairs: usize,
@@ -24,6 +26,7 @@ struct Seen {
 
 static SEEN: Mutex<Seen> = Mutex::new(Seen {
     leaders: BTreeMap::new(),
+    second: usize::MAX,
     damaged: BTreeSet::new(),
     repairs: 0,
     snapshots: 0,
@@ -47,6 +50,11 @@ pub fn expect_damage(machine: usize) {
 /// A new history uses terms again.
 pub fn forget_terms() {
     seen(|seen| seen.leaders.clear());
+}
+
+/// The machines from this one on are a cluster of their own.
+pub fn separate_terms_from(machine: usize) {
+    seen(|seen| seen.second = machine);
 }
 
 /// What the members have been through.
@@ -89,7 +97,7 @@ impl Seen {
         let fail = |rule| fail(rule, &format!("member {machine}:{line}"));
         if let Some((_, term)) = line.split_once("became leader at term ") {
             let term = term.parse().expect("the line ends with the term");
-            if *self.leaders.entry(term).or_insert(machine) != machine {
+            if *self.leaders.entry((machine >= self.second, term)).or_insert(machine) != machine {
                 fail("LEADER-1");
             }
         } else if line.contains("invariant violated") {

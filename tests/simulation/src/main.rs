@@ -9,6 +9,7 @@ mod log;
 mod operations;
 mod scenario;
 mod seed;
+mod standby;
 
 use std::ops::Range;
 use std::path::PathBuf;

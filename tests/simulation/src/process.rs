@@ -3,8 +3,8 @@
 use std::sync::{Arc, OnceLock};
 
 use kijabi_common::tasks::Shutdown;
+use kijabi_server::Config;
 use kijabi_server::config::Options;
-use kijabi_server::{Config, Member};
 use tokio::runtime::Builder;
 
 use crate::kernel::{threads, with};
@@ -78,7 +78,7 @@ impl Process {
 
     async fn serve(&self, (config, options): (Config, Options)) -> Result<(), String> {
         let member = tokio::select! {
-            started = Member::start_with(config, options) => started.map_err(|error| error.to_string())?,
+            started = kijabi_standby::start(config, options) => started.map_err(|error| error.to_string())?,
             () = self.terminate.wait() => return Ok(()),
         };
         tokio::select! {

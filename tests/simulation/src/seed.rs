@@ -15,7 +15,7 @@ use crate::cluster::Cluster;
 use crate::kernel::{SECOND, with};
 use crate::scenario::plan::{Op, Plan};
 use crate::scenario::{Action, Scenario};
-use crate::{log, operations, verdict};
+use crate::{log, operations, standby, verdict};
 
 /// Runs in the current directory, prints the verdict and exits.
 pub fn run(seed: u64, mut schedule: Scenario, shown: Option<Targets>) -> ! {
@@ -62,6 +62,9 @@ fn simulate(seed: u64, schedule: &Scenario) -> String {
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let (runtime, mut cluster) = (runtime.expect("a runtime"), Cluster::new(schedule, workers));
+    if let Some(rounds) = schedule.standby_rounds {
+        return runtime.block_on(standby::run(seed, rounds, &mut cluster));
+    }
     if let Some(plan) = &schedule.operations {
         return runtime.block_on(operations::run(seed, plan, &mut cluster));
     }

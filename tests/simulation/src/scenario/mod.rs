@@ -32,6 +32,9 @@ pub struct Scenario {
     /// In place of the steps.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub operations: Option<Plan>,
+    /// In place of both: so many rounds of a move to a standby.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standby_rounds: Option<u32>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -61,6 +64,12 @@ impl Scenario {
         if scenario.operations.is_some() && !scenario.steps.is_empty() {
             return Err("a schedule has steps or operations, not both".into());
         }
+        let has_other = scenario.operations.is_some() || !scenario.steps.is_empty();
+        if scenario.standby_rounds.is_some() && (has_other || scenario.members != 6) {
+            return Err(
+                "a schedule with a standby has six members, and no steps or operations".into()
+            );
+        }
         Ok(scenario)
     }
 
@@ -80,17 +89,25 @@ impl Scenario {
                 flags,
                 steps: Vec::new(),
                 operations: Some(plan),
+                standby_rounds: None,
             };
         }
         if seed % 5 != 4 {
             let steps = steps.into_iter().map(Action::Step).collect();
-            return Self { members, snapshot_count, flags: Vec::new(), steps, operations: None };
+            return Self {
+                members,
+                snapshot_count,
+                flags: Vec::new(),
+                steps,
+                operations: None,
+                standby_rounds: None,
+            };
         }
         let quota = format!("--quota-backend-bytes={}", random.random_range(64..256) << 10);
         let flags = vec![quota, "--corrupt-check-time=2s".to_owned()];
         let episodes = 0..span.as_secs().div_ceil(20);
         let steps = episodes.flat_map(|_| episode(&mut random, members)).collect();
-        Self { members, snapshot_count, flags, steps, operations: None }
+        Self { members, snapshot_count, flags, steps, operations: None, standby_rounds: None }
     }
 
     /// The schedule that the clients carry out, and the storage fault that goes with each step.
