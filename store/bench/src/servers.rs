@@ -100,6 +100,8 @@ pub(crate) struct Settings<'a> {
     pub(crate) strace: Option<&'a Path>,
     /// Further flags of each member.
     pub(crate) flags: &'a [&'a str],
+    /// Whether those make it a standby, which is ready when a serializable read succeeds.
+    pub(crate) is_standby: bool,
 }
 
 impl Settings<'_> {
@@ -113,6 +115,7 @@ pub(crate) struct Cluster {
     members: Vec<Member>,
     /// The certificate and the endpoints with TLS.
     tls: Option<(PathBuf, Vec<String>)>,
+    is_standby: bool,
     _directory: TempDir,
 }
 
@@ -129,7 +132,7 @@ impl Cluster {
     pub(crate) async fn start(
         program: &Program,
         parent: &Path,
-        Settings { members, store_gib, tls, strace, flags }: Settings<'_>,
+        Settings { members, store_gib, tls, strace, flags, is_standby }: Settings<'_>,
     ) -> anyhow::Result<Self> {
         let directory = TempDir::with_prefix_in("kijabi-bench-", parent)
             .with_context(|| format!("cannot create a directory in {}", parent.display()))?;
@@ -178,8 +181,8 @@ impl Cluster {
             let client_url = client_urls[number].clone();
             running.push(Member { command, path: path.to_owned(), data, log, client_url, child });
         }
-        let mut cluster =
-            Self { members: running, tls: tls.then_some((cert, tls_urls)), _directory: directory };
+        let tls = tls.then_some((cert, tls_urls));
+        let mut cluster = Self { members: running, tls, is_standby, _directory: directory };
         cluster.ready().await?;
         Ok(cluster)
     }
@@ -250,7 +253,7 @@ impl Cluster {
         let started = clock::now();
         member.child = spawn(&member.path, &member.command, &member.log)?;
         let url = member.client_url.clone();
-        until_ready(&url).await?;
+        until_ready(&url, self.is_standby).await?;
         Ok(started.elapsed().as_secs_f64())
     }
 
@@ -303,7 +306,7 @@ impl Cluster {
         let endpoints = self.endpoints();
         let serving = async {
             for endpoint in &endpoints {
-                until_ready(endpoint).await?;
+                until_ready(endpoint, self.is_standby).await?;
             }
             Ok(())
         };
@@ -355,10 +358,17 @@ fn free_urls(count: usize) -> anyhow::Result<Vec<String>> {
     Ok(addresses?.iter().map(|address| format!("http://{address}")).collect())
 }
 
-async fn until_ready(url: &str) -> anyhow::Result<()> {
+async fn until_ready(url: &str, is_standby: bool) -> anyhow::Result<()> {
     let probe = Probe::new(vec![url.to_owned()])?;
+    let serves = async || {
+        if is_standby {
+            probe.read_locally(0, "ready").await.is_ok()
+        } else {
+            probe.read(0).await.is_ok()
+        }
+    };
     let polling = async {
-        while probe.read(0).await.is_err() {
+        while !serves().await {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };

@@ -3,6 +3,7 @@
 //! A proposal to a dead leader may be lost without a response, so a caller that waits for the first
 //! successful write must keep sending new ones.
 
+use bytes::Bytes;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_store_flags::StoreFlags;
 
@@ -40,6 +41,28 @@ impl Probe {
     pub(crate) async fn put(&self, member: usize) -> anyhow::Result<()> {
         let put = pb::PutRequest { key: b"ready"[..].into(), ..Default::default() };
         self.0.call::<pb::PutResponse>(member, Method::Put, &put).await.map(drop)
+    }
+
+    /// A put of this key and value.
+    pub(crate) async fn write(
+        &self,
+        member: usize,
+        key: String,
+        value: Vec<u8>,
+    ) -> anyhow::Result<()> {
+        let put = pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() };
+        self.0.call::<pb::PutResponse>(member, Method::Put, &put).await.map(drop)
+    }
+
+    /// A serializable read of a key's value.
+    pub(crate) async fn read_locally(
+        &self,
+        member: usize,
+        key: &'static str,
+    ) -> anyhow::Result<Option<Bytes>> {
+        let read = pb::RangeRequest { key: key.into(), serializable: true, ..Default::default() };
+        let found: pb::RangeResponse = self.0.call(member, Method::Range, &read).await?;
+        Ok(found.kvs.into_iter().next().map(|pair| pair.value))
     }
 
     /// Whether this member leads.

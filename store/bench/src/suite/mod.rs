@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! store.rs, loads.rs, disk.rs      the store's sections; those of a cluster come from `Kubernetes`
+//! standby.rs                       a further one, with etcd as the source
 //! store_alone.rs                   `bench store`, which runs only the first of them
 //! sweeps/                          a further one, which `bench compare` runs alone
 //! peers.rs, hardware.rs            the programs that are found; the machine and its disk
@@ -18,6 +19,7 @@ mod loads;
 mod peers;
 mod regression;
 mod results;
+mod standby;
 mod store;
 mod store_alone;
 mod summary;
@@ -84,7 +86,7 @@ pub struct Options {
     /// given more than once.
     #[arg(long, value_name = "TEXT", value_parser = loads::filter)]
     loads: Vec<String>,
-    /// Shrink the sections `loads`, `disk` and `lists` to this share of their sizes.
+    /// Shrink the sections `loads`, `disk`, `lists` and `standby` to this share of their sizes.
     #[arg(long, value_name = "PERCENT", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub load_size: u32,
     /// How long each load of store, ingress and DNS is measured; half of it in the section `loads`.
@@ -135,6 +137,8 @@ pub enum Section {
     Dns,
     /// The loads of `bench compare`, beside etcd.
     Sweeps,
+    /// A standby of etcd: catching up, lag, cost to the source, seeding and a move.
+    Standby,
 }
 
 fn length(text: &str) -> Result<Duration, String> {
@@ -165,7 +169,7 @@ pub(crate) fn without_kubernetes(suite: clap::Command) -> clap::Command {
     suite
         .about("Measure the store beside etcd, and write a report")
         .mut_arg("sections", |it| {
-            let help = "The sections to run: store, loads, disk or sweeps";
+            let help = "The sections to run: store, loads, disk, sweeps or standby";
             it.default_value("store,loads,disk").hide_possible_values(true).help(help)
         })
         .mut_args(|it| match it.get_id().as_str() {
@@ -205,11 +209,14 @@ pub(crate) async fn run(
         anyhow::ensure!(peers.is_dir(), "--peers: {} is not a directory", peers.display());
     }
     let is_of_store = |it: &Section| {
-        matches!(it, Section::Store | Section::Loads | Section::Disk | Section::Sweeps)
+        matches!(
+            it,
+            Section::Store | Section::Loads | Section::Disk | Section::Sweeps | Section::Standby
+        )
     };
     anyhow::ensure!(
         kubernetes.is_some() || options.sections.iter().all(is_of_store),
-        "this program has only the sections store, loads, disk and sweeps; `kijabi` has all"
+        "this program has only the sections store, loads, disk, sweeps and standby; `kijabi` has all"
     );
     let mut run = Run { kubernetes, ..Run::new(options, common)? };
     if is_remote {
@@ -248,11 +255,16 @@ fn warn_of_unused_flags(options: &Options, is_remote: bool) {
         ("rounds", is_remote || options.sections != [Section::Loads]),
         ("loads", has(Section::Loads)),
         ("load-rounds", has(Section::Loads)),
-        ("load-size", has_loads || has(Section::Lists)),
+        ("load-size", has_loads || has(Section::Lists) || has(Section::Standby)),
         ("nodes", has_cluster),
         ("applications", has_cluster),
         ("kubernetes-rounds", has_kubernetes && options.previous.is_none()),
-        ("each", has_store || has_loads || has(Section::Ingress) || has(Section::Dns)),
+        (
+            "each",
+            has_store
+                || has_loads
+                || [Section::Ingress, Section::Dns, Section::Standby].into_iter().any(has),
+        ),
     ] {
         if !applies && unused_flags::is_given(flag) {
             eprintln!("warning: --{flag} has no effect on this run of `bench suite`");
@@ -314,6 +326,7 @@ impl<'a> Run<'a> {
                 Section::Loads => self.loads().await,
                 Section::Disk => self.disk().await,
                 Section::Sweeps => self.sweeps().await?,
+                Section::Standby => self.standby().await,
                 Section::Cluster
                 | Section::Lists
                 | Section::Growth

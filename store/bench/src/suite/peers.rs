@@ -31,6 +31,7 @@ impl Run<'_> {
         for &section in &self.options.sections {
             let names: &[&str] = match (section, self.kubernetes) {
                 (Section::Store | Section::Loads | Section::Disk | Section::Sweeps, _) => &["etcd"],
+                (Section::Standby, _) => &["etcd", "etcdctl"],
                 (_, Some(kubernetes)) => kubernetes.peers(self.options, section),
                 (_, None) => &[],
             };

@@ -1,0 +1,258 @@
+//! The section `standby`: how a standby of one etcd keeps up, what it costs that etcd, and the pause
+//! of a move.
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use futures::TryStreamExt as _;
+use kijabi_common::clock;
+use rand::{RngCore as _, SeedableRng as _};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::process::Command;
+
+use super::Run;
+use super::results::{Sample, Side};
+use crate::load::latency::Latencies;
+use crate::load::probe::Probe;
+use crate::load::usage::status_kib;
+use crate::load::{self, Bench, Common, Report};
+use crate::servers::{Cluster, Program, Settings};
+
+const MANY_PUTS: &str = "put --clients=1000 --conns=100";
+/// The revisions to catch up, and the larger store, at full size.
+const BACKLOG: usize = 20_000;
+const LARGE_MB: usize = 1_000;
+const SMALL_MB: usize = 10;
+const SMALL_VALUE_BYTES: usize = 256;
+const VALUE_BYTES: usize = 100_000;
+const WRITES_IN_FLIGHT_MAX: usize = 64;
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// For one turn.
+const TIMEOUT: Duration = Duration::from_secs(900);
+
+impl Run<'_> {
+    pub(super) async fn standby(&mut self) {
+        let Some(etcd) = self.peer("etcd").await.map(Program::etcd) else {
+            return self
+                .problem("the section standby needs etcd, and cannot use --previous".into());
+        };
+        let (etcd, etcdctl, rounds) = (&etcd, self.peer("etcdctl").await, self.options.rounds);
+        let mirror = etcdctl.as_ref().map(|_| ("make-mirror", rounds));
+        self.in_turns("standby: catching up", rounds, mirror, async |run, side| {
+            in_time(run.catch_up(etcd, etcdctl.as_deref().filter(|_| side == Side::Peer))).await
+        })
+        .await;
+        let (section, mut rate) = ("standby: at half of etcd's peak of puts", None);
+        self.in_turns(section, rounds, Some(("one watcher", rounds)), async |run, side| {
+            in_time(run.follow(etcd, side, &mut rate)).await
+        })
+        .await;
+        for megabytes in [SMALL_MB, self.scaled(LARGE_MB).max(2 * SMALL_MB)] {
+            let section = format!("standby: a store of {megabytes} MB");
+            self.in_turns(
+                &section,
+                rounds,
+                Some(("an ordinary member", rounds)),
+                async |run, side| in_time(run.seed_and_move(etcd, side, megabytes)).await,
+            )
+            .await;
+        }
+    }
+
+    fn scaled(&self, size: usize) -> usize {
+        size * self.options.load_size as usize / 100
+    }
+
+    async fn single(&self, program: &Program) -> anyhow::Result<Cluster> {
+        Cluster::start(program, self.data.path(), Settings::of(1)).await
+    }
+
+    /// Returns once it has a copy.
+    async fn standby_of(&self, source: &Cluster) -> anyhow::Result<Cluster> {
+        let flag = format!("--standby-of={}", source.endpoints().join(","));
+        let settings = Settings { flags: &[&flag], is_standby: true, ..Settings::of(1) };
+        Cluster::start(&Program::kijabi(self.program.clone()), self.data.path(), settings).await
+    }
+
+    /// Suspends the follower while the source is written, and measures it when it goes on.
+    async fn catch_up(
+        &self,
+        etcd: &Program,
+        etcdctl: Option<&Path>,
+    ) -> anyhow::Result<Vec<Sample>> {
+        let source = self.single(etcd).await?;
+        let (copy, mirror) = match etcdctl {
+            None => (self.standby_of(&source).await?, None),
+            Some(etcdctl) => {
+                let (copy, mut mirror) = (self.single(etcd).await?, Command::new(etcdctl));
+                mirror
+                    .args(["make-mirror", "--endpoints"])
+                    .args(source.endpoints())
+                    .args(copy.endpoints());
+                (copy, Some(mirror.stdout(Stdio::null()).kill_on_drop(true).spawn()?))
+            }
+        };
+        let pid = mirror.as_ref().map_or(copy.pids().first().copied(), |it| it.id());
+        let pid =
+            pid.and_then(|it| Pid::from_raw(it.cast_signed())).context("the follower has ended")?;
+        let (from, to, revisions) =
+            (Probe::new(source.endpoints())?, Probe::new(copy.endpoints())?, self.scaled(BACKLOG));
+        lag(&from, &to, 0).await?;
+        kill_process(pid, Signal::STOP)?;
+        fill(&from, revisions, SMALL_VALUE_BYTES).await?;
+        kill_process(pid, Signal::CONT)?;
+        let per_second = revisions as f64 / lag(&from, &to, 1).await?.as_secs_f64();
+        Ok(vec![Sample::rate("revisions a second", per_second, false)])
+    }
+
+    /// The first turn finds the `rate` for all.
+    async fn follow(
+        &self,
+        etcd: &Program,
+        side: Side,
+        rate: &mut Option<f64>,
+    ) -> anyhow::Result<Vec<Sample>> {
+        let rate = match *rate {
+            Some(rate) => rate,
+            None => *rate.insert(
+                (self.offer(&self.single(etcd).await?, MANY_PUTS).await?.per_second / 2.0).ceil(),
+            ),
+        };
+        let source = self.single(etcd).await?;
+        let (report, p99_us) = if side == Side::Peer {
+            let line =
+                format!("watch-latency --watchers=1 --clients=1000 --conns=100 --rate={rate}");
+            let report = self.offer(&source, &line).await?;
+            let p99_us = report.extra.as_ref().context("no events were counted")?.latency.p99;
+            (report, p99_us)
+        } else {
+            let (copy, line) =
+                (self.standby_of(&source).await?, format!("{MANY_PUTS} --rate={rate}"));
+            // Apart, because the samples of the lag cost the source time too.
+            let report = self.offer(&source, &line).await?;
+            let (from, to, lags) =
+                (Probe::new(source.endpoints())?, Probe::new(copy.endpoints())?, Latencies::new());
+            let sampling = async {
+                for number in 0.. {
+                    lags.record(0, lag(&from, &to, number).await?);
+                }
+                anyhow::Ok(())
+            };
+            tokio::select! {
+                sampled = sampling => sampled?,
+                offered = self.offer(&source, &line) => drop(offered?),
+            }
+            let p99_us = lags.percentiles().p99;
+            ensure!(p99_us > 0, "no write has arrived while the load ran");
+            (report, p99_us)
+        };
+        Ok(vec![
+            Sample::cost("p99 of the lag, ms", p99_us as f64 / 1e3),
+            Sample::cost("the source's CPU for a put, µs", report.server_cpu_us),
+        ])
+    }
+
+    async fn offer(&self, store: &Cluster, line: &str) -> anyhow::Result<Report> {
+        let (Bench { common, workload }, duration) =
+            (Bench::parse(line.split(' '))?, self.options.each);
+        let (endpoints, server_pid) = (store.endpoints(), store.pids());
+        let common = Common {
+            endpoints,
+            server_pid,
+            duration,
+            warm_up: duration / 4,
+            quiet: true,
+            ..common
+        };
+        let report =
+            load::measure_as(&Bench { common, workload }, &Default::default(), None).await?;
+        ensure!(
+            report.errors == 0 && report.operations > 0,
+            "`{line}` has failed: {:?}",
+            report.first_error
+        );
+        Ok(report)
+    }
+
+    async fn seed_and_move(
+        &self,
+        etcd: &Program,
+        side: Side,
+        megabytes: usize,
+    ) -> anyhow::Result<Vec<Sample>> {
+        let kijabi = Program::kijabi(self.program.clone());
+        let source = self.single(if side == Side::Peer { &kijabi } else { etcd }).await?;
+        let from = Probe::new(source.endpoints())?;
+        fill(&from, megabytes * 1_000_000 / VALUE_BYTES, VALUE_BYTES).await?;
+        let memory = |store: &Cluster| {
+            let kib = store.pids().iter().map(|pid| status_kib(*pid, "VmHWM:")).max().unwrap_or(0);
+            Sample::cost("peak memory while it gets the data, MiB", kib as f64 / 1_024.0)
+        };
+        if side == Side::Peer {
+            return Ok(vec![memory(&source)]);
+        }
+        let copy = self.standby_of(&source).await?;
+        let (memory, to) = (memory(&copy), Probe::new(copy.endpoints())?);
+        let mut promote = Command::new(&self.program);
+        promote
+            .args(["standby", "promote", "--endpoints"])
+            .args(copy.endpoints())
+            .kill_on_drop(true);
+        promote.arg(format!(
+            "--stop-command=kill -s KILL {}",
+            source.pids().first().context("etcd has ended")?
+        ));
+        let promoting = async {
+            let output = promote.output().await?;
+            ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
+            Ok(())
+        };
+        let ((), pause) = tokio::try_join!(promoting, async { Ok(pause(&from, &to).await) })?;
+        Ok(vec![
+            memory,
+            Sample::cost("pause of writes in a planned move, ms", pause.as_secs_f64() * 1e3),
+        ])
+    }
+}
+
+async fn in_time<T>(turn: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    tokio::time::timeout(TIMEOUT, turn).await.with_context(|| format!("not done in {TIMEOUT:?}"))?
+}
+
+/// Puts so many keys, with values that do not compress.
+async fn fill(store: &Probe, keys: usize, value_bytes: usize) -> anyhow::Result<()> {
+    let put = |number: usize| {
+        let mut value = vec![0; value_bytes];
+        rand::rngs::SmallRng::seed_from_u64(number as u64).fill_bytes(&mut value);
+        store.write(0, format!("fill/{number}"), value)
+    };
+    futures::stream::iter((0..keys).map(Ok))
+        .try_for_each_concurrent(WRITES_IN_FLIGHT_MAX, put)
+        .await
+}
+
+/// The time from a write's acknowledgement until the copy serves it.
+async fn lag(source: &Probe, copy: &Probe, number: u64) -> anyhow::Result<Duration> {
+    let value = number.to_be_bytes();
+    source.write(0, "mark".into(), value.into()).await?;
+    let written = clock::now();
+    while copy.read_locally(0, "mark").await?.is_none_or(|it| it != value[..]) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(written.elapsed())
+}
+
+/// The time from the source's last acknowledgement to its successor's first.
+async fn pause(source: &Probe, successor: &Probe) -> Duration {
+    let mut last = clock::now();
+    while source.put(0).await.is_ok() {
+        last = clock::now();
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    while successor.put(0).await.is_err() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    last.elapsed()
+}
