@@ -11,7 +11,7 @@ from pathlib import Path
 
 from . import lab
 
-PACKAGES = ["firewalld", "ipset", "postgresql", "rsyslog", "ufw"]
+PACKAGES = ["firewalld", "ipset", "patroni", "postgresql", "rsyslog", "ufw"]
 TREE = Path.home() / ".cache/kijabi" / "-".join(["debian", *PACKAGES])
 
 

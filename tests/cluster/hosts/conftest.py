@@ -1,4 +1,4 @@
-"""Each test here has a lab of its own; see README.md."""
+"""Each test here has a lab or servers of its own; see README.md."""
 
 import pytest
 
