@@ -14,6 +14,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use kijabi_model::pod_resources::held_spec;
 use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -131,8 +132,17 @@ fn second_address<'de, D: Deserializer<'de>>(list: D) -> Result<Option<Box<str>>
 
 impl PodView {
     /// Decodes a view, sharing containers and tolerations with recent views where they are equal.
+    ///
+    /// Until a resize has taken effect, a container has the larger of its old and new resources.
     pub fn decode(text: &str) -> serde_json::Result<Self> {
         let mut pod: Self = serde_json::from_str(text)?;
+        // A deletion raises the generation too.
+        let unchanged = 1 + i64::from(pod.metadata.deletion_timestamp.is_some());
+        if pod.metadata.generation > Some(unchanged)
+            && let Some(held) = held_spec(&serde_json::from_str(text)?)
+        {
+            pod.spec = Some(serde_json::from_str(&held.to_string())?);
+        }
         shrink(&mut pod.metadata.owner_references);
         if let Some(spec) = &mut pod.spec {
             shrink(&mut spec.init_containers);

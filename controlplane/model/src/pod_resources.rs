@@ -98,6 +98,33 @@ pub fn whole_pod(spec: &Value, list: &str) -> BTreeMap<String, Quantity> {
     sum
 }
 
+/// The spec of a pod whose containers still hold more than a resize has left them, with the larger
+/// amounts. `None` if none does.
+pub fn held_spec(pod: &Value) -> Option<Value> {
+    let (spec, status) = (pod.get_or_null("spec"), pod.get_or_null("status"));
+    let mut held: Option<Value> = None;
+    let both = [("containers", "containerStatuses"), ("initContainers", "initContainerStatuses")];
+    for (containers, statuses) in both {
+        let running = status.list(statuses).iter().filter(|it| it.has("resources"));
+        let running: BTreeMap<_, _> = running.map(|it| (it.text("name"), it)).collect();
+        for (at, container) in spec.list(containers).iter().enumerate() {
+            let Some(running) = running.get(container.text("name")) else { continue };
+            for list in ["requests", "limits"] {
+                let (asked, mut used) = (amounts(container, list), amounts(running, list));
+                if list == "requests" {
+                    let allocated = running.get_or_null("allocatedResources");
+                    raise(&mut used, &crate::quota::amounts(allocated));
+                }
+                for (name, used) in used.iter().filter(|it| asked.get(it.0) < Some(it.1)) {
+                    let container = &mut held.get_or_insert_with(|| spec.clone())[containers][at];
+                    container.child("resources").child(list).put(name, used.to_string());
+                }
+            }
+        }
+    }
+    held
+}
+
 /// The containers' total for `list`: the sum of those that run together, or the largest init step.
 pub fn of_containers(spec: &Value, list: &str) -> BTreeMap<String, Quantity> {
     let mut sum = Amounts::new();

@@ -78,6 +78,20 @@ def test_large_objects(servers, capfd):
     watched.check("PATCH", "PUT")
 
 
+def test_small_requests_that_cause_much_work(servers, capfd):
+    watched = Watched(servers, capfd)
+    api = watched.api
+    (boats,) = crds.install(api, crds.definition(api))
+    boats.create(named("b", spec={"a": {"b": 1}}))
+    copies = [{"op": "copy", "from": "/spec", "path": f"/spec/c{number}"} for number in range(15)]
+    assert "c14" in boats.patch("b", copies, "json", dryRun="All")["spec"]
+    terms = [f"!k{number}" for number in range(256)]
+    assert len(boats.list(labelSelector=",".join(terms))) == 1
+    with rejected(400, "more than 256 terms"):
+        boats.list(labelSelector=",".join(terms), fieldSelector="metadata.name!=a")
+    watched.check("PATCH")
+
+
 def test_costly_expressions_on_small_objects(servers, capfd):
     watched = Watched(servers, capfd)
     api = watched.api

@@ -2,7 +2,7 @@
 
 import pytest
 
-from harness import conformance, container, pod
+from harness import conformance, container, crds, eventually, pod
 from harness.lifecycle import check_lifecycle
 from harness.objects import UNSCHEDULED, named, rejected, replicated
 
@@ -155,3 +155,44 @@ def test_status_returns_to_the_spec(api):
     patched = quotas.patch("q/status", {"status": SMALL, "spec": SMALL}, "strategic")
     assert (patched["spec"], patched["status"]["hard"]) == (LARGE, SMALL["hard"])
     quotas.wait("q", lambda quota: quota["status"]["hard"] == LARGE["hard"])
+
+
+def test_a_definition_that_returns_with_another_kind_is_still_counted(api):
+    (boats,) = crds.install(api, definition := crds.definition(api))
+    name = f"count/{crds.name_of(boats)}"
+    limit(api, {name: "2"})
+    api.customresourcedefinitions.delete(crds.name_of(boats))
+    eventually(lambda: crds.name_of(boats) not in api.customresourcedefinitions.names())
+    definition["spec"]["names"]["kind"] = "Ship"
+    (ships,) = crds.install(api, definition)
+    for ship in "ab":
+        eventually(lambda ship=ship: ships.create(named(ship)))
+    ships.delete("a")
+    assert_used(api, {name: "1"})
+    # A charge that is not seen ends too, so only a new count brings this one back.
+    api.resourcequotas.patch("quota/status", {"status": {"used": {name: "0"}}})
+    assert_used(api, {name: "1"})
+
+
+def test_what_an_object_still_holds_is_charged(api):
+    """The amounts are those of Kubernetes 1.34."""
+    limit(api, {"requests.cpu": "4", "requests.storage": "10Gi"})
+
+    def asking(cpu):
+        return {"name": "main", "resources": {"requests": {"cpu": cpu}}}
+
+    def report(cpu):
+        status = asking(cpu) | {"image": "a", "imageID": "", "ready": True, "restartCount": 0}
+        api.pods.patch("a/status", {"status": {"containerStatuses": [status]}})
+
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    api.persistentvolumeclaims.create(named("a", spec=spec | {"storageClassName": ""}))
+    held = {"status": {"allocatedResources": {"storage": "9Gi"}}}
+    api.persistentvolumeclaims.patch("a/status", held)
+    api.pods.create(named("a", spec={"containers": [asking("4") | {"image": "a"}], **UNSCHEDULED}))
+    report("4")
+    api.pods.patch("a/resize", {"spec": {"containers": [asking("1")]}}, "strategic")
+    report("3")
+    assert_used(api, {"requests.cpu": "3", "requests.storage": "9Gi"})
+    report("1")
+    assert_used(api, {"requests.cpu": "1", "requests.storage": "9Gi"})

@@ -214,3 +214,6 @@ pub(crate) const TRASH_BYTES_MIN: u64 = 4 << 20;
 pub(crate) const TRASH_BYTES_MAX: u64 = 256 << 20;
 /// How often the budget is checked, and whenever `TRASH_BYTES_MIN` were added.
 pub(crate) const TRASH_SWEEP_PERIOD: Duration = Duration::from_secs(300);
+
+/// Terms of a request's label and field selectors together. A set of values is one term.
+pub(crate) const SELECTOR_TERMS_MAX: usize = 256;

@@ -9,6 +9,7 @@
 
 use std::cell::Cell;
 use std::future::poll_fn;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::num::NonZero;
 use std::pin::pin;
 use std::sync::LazyLock;
@@ -32,12 +33,32 @@ const CEL_COST_MAX: u64 = 50_000;
 /// How long work that had to queue keeps its permit.
 const HOLD_MAX: Duration = Duration::from_secs(2);
 
+/// Flows whose hashes collide share a queue.
+const FLOW_QUEUES: usize = 256;
+
 /// One for each core, granted in order of arrival.
-static PERMITS: LazyLock<Semaphore> =
-    LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, NonZero::get)));
+static PERMITS: LazyLock<Semaphore> = LazyLock::new(one_for_each_core);
+/// A flow queues here first, so that it has few places in the queue for [`PERMITS`].
+static FLOWS: LazyLock<[Semaphore; FLOW_QUEUES]> =
+    LazyLock::new(|| std::array::from_fn(|_| one_for_each_core()));
 
 tokio::task_local! {
     static PLACE: Cell<Place>;
+}
+
+fn one_for_each_core() -> Semaphore {
+    Semaphore::new(std::thread::available_parallelism().map_or(1, NonZero::get))
+}
+
+/// Whom work is done for. The default is for caches, response bodies and the server's own tasks.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Flow(usize);
+
+impl Flow {
+    pub(crate) fn of(user: &str, namespace: &str) -> Self {
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((user, namespace));
+        Self(1 + hash as usize % (FLOW_QUEUES - 1))
+    }
 }
 
 /// Where the work of a scope runs.
@@ -54,7 +75,12 @@ enum Place {
 /// Runs `work`, which leaves the runtime when it turns out to be heavy. An enclosing scope leaves
 /// with it.
 pub(crate) fn scope<F: Future + Unpin>(work: F) -> impl Future<Output = F::Output> {
-    enter(Place::Runtime { cel_cost_left: CEL_COST_MAX }, work)
+    scope_of(Flow::default(), work)
+}
+
+/// A [`scope`] that takes turns with those of other flows.
+pub(crate) fn scope_of<F: Future + Unpin>(flow: Flow, work: F) -> impl Future<Output = F::Output> {
+    enter(Place::Runtime { cel_cost_left: CEL_COST_MAX }, flow, work)
 }
 
 /// Runs `work`, which decodes or encodes `bytes`.
@@ -66,7 +92,7 @@ pub(crate) async fn run<F: Future + Unpin>(bytes: usize, work: F) -> F::Output {
         leave().await;
         work.await
     });
-    enter(Place::Leaving, work).await
+    enter(Place::Leaving, Flow::default(), work).await
 }
 
 /// Announces that the scope is about to decode or encode `bytes`.
@@ -109,7 +135,7 @@ async fn leave() {
     }
 }
 
-async fn enter<F: Future + Unpin>(first: Place, mut work: F) -> F::Output {
+async fn enter<F: Future + Unpin>(first: Place, flow: Flow, mut work: F) -> F::Output {
     if place().is_some() || Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
         return work.await;
     }
@@ -118,7 +144,8 @@ async fn enter<F: Future + Unpin>(first: Place, mut work: F) -> F::Output {
         if matches!(place(), Some(Place::Runtime { .. })) {
             return work.poll_unpin(context);
         }
-        let _permit = ready!(queued.get_or_insert_with(|| permit().boxed()).poll_unpin(context));
+        let _permit =
+            ready!(queued.get_or_insert_with(|| permit(flow).boxed()).poll_unpin(context));
         queued = None;
         set(Place::Offloaded);
         let span = tracing::debug_span!(target: SPANS, "offloaded");
@@ -127,15 +154,15 @@ async fn enter<F: Future + Unpin>(first: Place, mut work: F) -> F::Output {
     PLACE.scope(Cell::new(first), polls).await
 }
 
-async fn permit() -> Box<dyn Send> {
-    if let Ok(permit) = PERMITS.try_acquire() {
-        return Box::new(permit);
+async fn permit(Flow(flow): Flow) -> Box<dyn Send> {
+    if let (Ok(place), Ok(permit)) = (FLOWS[flow].try_acquire(), PERMITS.try_acquire()) {
+        return Box::new((place, permit));
     }
     // A task of its own queues. A response body is not polled while its client stalls, and would
     // keep a permit that was granted meanwhile.
     let (grant, granted) = oneshot::channel();
     tasks::detach("offload", async move {
-        let _permit = PERMITS.acquire().await;
+        let _permits = (FLOWS[flow].acquire().await, PERMITS.acquire().await);
         let (in_use, released) = oneshot::channel::<()>();
         if grant.send(in_use).is_ok() {
             let _ = tokio::time::timeout(HOLD_MAX, released).await;
@@ -198,6 +225,25 @@ mod tests {
         assert!(poll!(&mut last).is_pending());
         drop(all);
         tokio::time::timeout(Duration::from_secs(60), last).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_flow_passes_the_queue_of_another() {
+        let cores = std::thread::available_parallelism().unwrap().get();
+        let all = PERMITS.acquire_many(cores as u32).await.unwrap();
+        let (busy, quiet) = (Flow::of("a", "busy"), Flow::of("a", "quiet"));
+        let order = parking_lot::Mutex::new(Vec::new());
+        let ask = async |flow: Flow| {
+            let _permit = permit(flow).await;
+            order.lock().push(flow.0);
+        };
+        let flows = std::iter::repeat_n(busy, 10 * cores).chain([quiet]);
+        let mut asking = pin!(futures::future::join_all(flows.map(ask)));
+        assert!(poll!(&mut asking).is_pending());
+        tokio::task::yield_now().await;
+        drop(all);
+        asking.await;
+        assert!(order.lock()[..=2 * cores].contains(&quiet.0));
     }
 
     #[tokio::test]

@@ -128,7 +128,7 @@ impl ObjectCounts {
     pub(super) fn listed(&self, kind: &ServedKind) {
         let key = (kind.resource.group.clone(), kind.resource.plural.clone());
         let known = self.state.lock().listed.insert(key, kind.resource.clone());
-        if known.is_none() {
+        if known.is_none_or(|known| known.kind != kind.resource.kind) {
             self.notify("");
         }
     }

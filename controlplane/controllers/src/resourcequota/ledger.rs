@@ -139,7 +139,7 @@ impl Ledger {
             }
         }
         for name in quota.wanted.keys() {
-            if account.usages.contains_key(name) {
+            if account.usages.contains_key(name) && !account.counts_another_kind(name, counts) {
                 continue;
             }
             let seen = if CHARGED.iter().any(|sort| sort.counts(name)) {
@@ -159,6 +159,13 @@ impl Ledger {
 // === impl Account ===
 
 impl Account {
+    /// Whether the definition behind `name` was created again with another kind.
+    fn counts_another_kind(&self, name: &str, counts: &ObjectCounts) -> bool {
+        let (group, plural) = resource_of(name);
+        let known = self.kinds.get(name);
+        known.is_some_and(|it| counts.resource(group, plural).is_some_and(|now| now.kind != it.1))
+    }
+
     /// How many objects `name` counts, if that is known.
     fn start_count(
         &mut self,

@@ -188,9 +188,17 @@ impl Strategy for Custom {
     }
 
     fn to_served(&self, object: &mut Value) {
+        // A read applies the defaults of the version in which the object is stored.
+        let is_converted = !Arc::ptr_eq(&self.version, &self.stored)
+            && object.text("apiVersion") == self.stored.api_version;
+        if is_converted {
+            prune::default(object, &self.stored.schema);
+        }
         object.put("apiVersion", self.version.api_version.as_str());
         prune::prune(object, &self.version.schema);
-        self.default(object);
+        if !is_converted {
+            self.default(object);
+        }
     }
 
     fn default(&self, object: &mut Value) {

@@ -67,6 +67,21 @@ fn unknown_fields_are_pruned_and_defaults_applied() {
 }
 
 #[test]
+fn a_read_has_the_defaults_of_the_stored_version() {
+    let schema = |a: Value, b: Value| json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {"a": a, "b": b}}}});
+    let (plain, defaulted) = (json!({"type": "integer"}), json!({"type": "integer", "default": 3}));
+    let mut definition = widgets(schema(defaulted.clone(), plain.clone()));
+    let second = json!({"name": "v2", "served": true, "storage": false,
+        "schema": {"openAPIV3Schema": schema(plain, defaulted)}});
+    definition["spec"]["versions"].as_array_mut().unwrap().push(second);
+    for kind in served(definition) {
+        let mut object = object(json!({}));
+        kind.rules().to_served(&mut object);
+        assert_eq!(object["spec"], json!({"a": 3}), "{}", kind.api_version());
+    }
+}
+
+#[test]
 fn invalid_values_get_the_recorded_messages() {
     let kind = widget();
     for (spec, wanted) in [

@@ -14,6 +14,8 @@ use super::json::{self, NESTING_MAX, Node};
 
 /// Nodes that aliases and merges may copy in one document.
 const COPIED_NODES_MAX: usize = 100_000;
+/// So many bytes of text count as a further node.
+const NODE_BYTES: usize = 64;
 
 /// A YAML document and its duplicate keys, for strict field validation.
 #[derive(Clone, Debug, PartialEq)]
@@ -252,7 +254,10 @@ fn too_deep() -> String {
 fn size(node: &Node) -> usize {
     1 + match node {
         Node::Array(items) => items.iter().map(size).sum(),
-        Node::Object(fields) => fields.iter().map(|(_, value)| size(value)).sum(),
+        Node::Object(fields) => {
+            fields.iter().map(|(key, value)| key.len() / NODE_BYTES + size(value)).sum()
+        }
+        Node::String(text) | Node::Number(text) => text.len() / NODE_BYTES,
         _ => 0,
     }
 }
@@ -391,10 +396,11 @@ mod tests {
             let below = vec![format!("*a{}", level - 1); 10].join(", ");
             writeln!(bomb, "a{level}: &a{level} [{below}]").unwrap();
         }
-        assert_eq!(
-            parse(bomb.as_bytes()).unwrap_err(),
-            "yaml: document contains excessive aliasing"
-        );
+        let long = format!("a: &a {}\nb: [{}]", "x".repeat(100_000), "*a,".repeat(100));
+        for bomb in [bomb, long] {
+            let error = parse(bomb.as_bytes()).unwrap_err();
+            assert_eq!(error, "yaml: document contains excessive aliasing");
+        }
     }
 
     #[test]

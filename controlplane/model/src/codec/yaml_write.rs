@@ -87,8 +87,9 @@ fn write_leaf(out: &mut String, value: &Value, indent: usize) {
     out.push('\n');
 }
 
+/// Unprintable, or one of the further line breaks of YAML 1.1.
 fn is_special(char: char) -> bool {
-    !matches!(char, '\t' | '\n' | ' '..='~' | '\u{85}' | '\u{a0}'..='\u{d7ff}' | '\u{e000}'..='\u{fefe}' | '\u{ff00}'..='\u{fffd}' | '\u{10000}'..)
+    !matches!(char, '\t' | '\n' | ' '..='~' | '\u{a0}'..='\u{2027}' | '\u{202a}'..='\u{d7ff}' | '\u{e000}'..='\u{fefe}' | '\u{ff00}'..='\u{fffd}' | '\u{10000}'..)
 }
 
 /// Whether a multi-line string can be written as a block scalar.
@@ -258,6 +259,12 @@ mod tests {
                 assert_eq!(parts(one).cmp(parts(other)), at.cmp(&other_at), "{one} {other}");
             }
         }
+    }
+
+    #[test]
+    fn the_line_breaks_of_older_parsers_are_escaped() {
+        let written = write(&json!({"a": "\u{85}\u{2028}\n\u{2029}"}));
+        assert_eq!(written, "a: \"\\x85\\u2028\\n\\u2029\"\n");
     }
 
     #[test]

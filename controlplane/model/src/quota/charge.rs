@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::{Amounts, amounts};
 use crate::look::Look;
 use crate::pod_resources::qos_class;
-use crate::pod_resources::{amount, whole_pod};
+use crate::pod_resources::{amount, held_spec, whole_pod};
 use crate::quantity::{Format, Quantity};
 
 const OF_STORAGE_CLASS: &str = ".storageclass.storage.k8s.io/";
@@ -196,7 +196,8 @@ fn of_pod(pod: &Value, now: Timestamp) -> Amounts {
         return usage;
     }
     usage.insert("pods".into(), one());
-    let spec = pod.get_or_null("spec");
+    let held = held_spec(pod);
+    let spec = held.as_ref().unwrap_or(pod.get_or_null("spec"));
     let overhead = amounts(spec.get_or_null("overhead"));
     let requests = super::sum(&whole_pod(spec, "requests"), &overhead);
     let mut limits = whole_pod(spec, "limits");
@@ -257,8 +258,8 @@ fn of_claim(claim: &Value) -> Amounts {
         "" => spec.text("storageClassName"),
         class => class,
     };
-    let storage =
-        amount(spec.get_or_null("resources").get_or_null("requests").get_or_null("storage"));
+    let allocated = amount(&claim["status"]["allocatedResources"]["storage"]);
+    let storage = amount(&spec["resources"]["requests"]["storage"]).max(allocated);
     let mut usage = Amounts::from([("count/persistentvolumeclaims".to_owned(), one())]);
     let both = [("persistentvolumeclaims", Some(one())), ("requests.storage", storage)];
     for (name, amount) in both.into_iter().filter_map(|(name, amount)| Some((name, amount?))) {

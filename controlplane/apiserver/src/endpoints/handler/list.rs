@@ -17,6 +17,7 @@ use crate::backend::registry::Registry;
 use crate::backend::storage::{Client, KeyRange, Revision, StoreError};
 use crate::base::exchange::Response;
 use crate::base::limits::CONVERSION_BATCH_BYTES;
+use crate::base::offload;
 use crate::base::status::ApiError;
 use crate::base::turn::Turn;
 use crate::endpoints::negotiate::{Items, ListMeta, Shape};
@@ -135,6 +136,10 @@ impl Handlers {
                 }
             }
         }
+        // A term takes about as long for an object as a byte takes to decode.
+        let terms =
+            options.selection.labels.requirements.len() + options.selection.fields.terms.len();
+        offload::before_read(terms.saturating_sub(1) * cache.len()).await;
         let page = first_page(cache, options);
         if cache.is_closed() { store.current().await } else { page }
     }

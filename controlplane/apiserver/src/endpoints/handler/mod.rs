@@ -293,9 +293,10 @@ impl ResourceHandler for Handlers {
         let handlers = self.clone();
         let author = self.history().and_then(|kept| kept.authors.of(&request));
         let must_complete = completion::is_needed(&request.info);
+        let flow = offload::Flow::of(&request.user.name, &request.info.namespace);
         let work: BoxFuture<'static, Response> = Box::pin(on_behalf(author, async move {
             let served = pin!(handlers.serve(request));
-            offload::scope(served).await.unwrap_or_else(|error| exchange::error(&error))
+            offload::scope_of(flow, served).await.unwrap_or_else(|error| exchange::error(&error))
         }));
         if must_complete { Box::pin(completion::run(work)) } else { work }
     }

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::converted_fields;
 use crate::backend::cache::{SELECTABLE, Selection};
 use crate::backend::storage::Revision;
+use crate::base::limits::SELECTOR_TERMS_MAX;
 use crate::base::request::Query;
 use crate::base::status::ApiError;
 
@@ -267,9 +268,15 @@ impl ListOptions {
         let labels = LabelSelector::parse(query.get("labelSelector").unwrap_or_default());
         let fields = FieldSelector::parse(query.get("fieldSelector").unwrap_or_default());
         let mut fields = supported(kind, fields.map_err(bad)?)?;
+        let labels = labels.map_err(bad)?;
+        // Differs from Kubernetes: selectors have a limit, because caches match them under a lock.
+        if labels.requirements.len() + fields.terms.len() > SELECTOR_TERMS_MAX {
+            return Err(ApiError::bad_request(format!(
+                "the selectors have more than {SELECTOR_TERMS_MAX} terms"
+            )));
+        }
         let converted_fields = converted_fields::take(kind, &mut fields);
-        let selection =
-            Selection { namespace: namespace.to_owned(), labels: labels.map_err(bad)?, fields };
+        let selection = Selection { namespace: namespace.to_owned(), labels, fields };
         let send = query.get("sendInitialEvents").map(|_| query.flag("sendInitialEvents"));
         let version_match = check_match(query, watch, send)?;
         let version = query.get("resourceVersion").unwrap_or_default();

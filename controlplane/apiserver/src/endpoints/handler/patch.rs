@@ -15,6 +15,7 @@ use super::options::{FieldValidation, WriteOptions};
 use super::{Call, Handlers, decode, folded, update};
 use crate::base::body::{self, RequestBody};
 use crate::base::exchange::Response;
+use crate::base::offload;
 use crate::base::status::ApiError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +51,12 @@ pub(super) struct Patch {
 }
 
 impl Patch {
+    /// Whether it may have a `copy` operation, whose result can be far larger than the patch.
+    fn may_copy(&self) -> bool {
+        let has = |text: &[u8]| self.body.windows(text.len()).any(|it| it == text);
+        self.kind == patch::PatchFormat::Json && (has(b"\"copy\"") || has(b"\\u"))
+    }
+
     /// Applies the patch, normalizes the result and enforces `fieldValidation`.
     pub(super) fn apply(
         &self,
@@ -135,6 +142,9 @@ impl Handlers {
             PatchType::Other(kind) => kind,
         };
         let patch = Patch { kind, body };
+        if patch.may_copy() {
+            offload::before_write(patch::COPIED_BYTES_MAX).await;
+        }
         let target = call.kind.schema_type();
         let mut try_update = |old: &Value| {
             let mut object = patch.apply(call, &options, old, target)?;
