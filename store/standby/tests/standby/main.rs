@@ -3,6 +3,7 @@
 
 mod bad_input;
 mod follow;
+mod linearizable;
 mod promote;
 mod promote_etcd;
 mod relay;
