@@ -72,9 +72,14 @@ def ip(*commands):
     subprocess.run(["ip", "-batch", "-"], input="\n".join(commands), text=True, check=True)
 
 
-def shifted(offset):
-    """Variables that shift a program's wall clock; `scripts/install.sh prove` has the library."""
+def shifted(offset, speed=1):
+    """Variables that shift a program's wall clock; `scripts/install.sh prove` has the library.
+
+    A `speed` also applies to its monotonic clock and its timers.
+    """
     [library] = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+    if speed != 1:
+        return [f"LD_PRELOAD={library}", f"FAKETIME={offset} x{speed}"]
     return [f"LD_PRELOAD={library}", f"FAKETIME={offset}", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
 
 

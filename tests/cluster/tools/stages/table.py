@@ -170,7 +170,7 @@ PROVE = [
         OPTIMISED,
         seeds=Seeds(2, 25, "KIJABI_PROVE_LIVES"),
     ),
-    Stage("soak", "needs_root; tool soak --minutes 40", OPTIMISED),
+    Stage("soak", "needs_root; tool soak", OPTIMISED),
     *(Stage(f"long-{name}", f"in_lab -m long {paths}", OPTIMISED) for name, paths in LONG_PARTS.items()),
     Stage("corpus-kubelet", "KIJABI_CORPUS=all in_lab kubelet", OPTIMISED),
     Stage("corpus-controllers", "KIJABI_CORPUS=all in_lab controllers", OPTIMISED),
