@@ -141,6 +141,18 @@ impl Auth {
         Ok(PasswordHash { hash: account.user.password.clone(), auth_revision: self.revision })
     }
 
+    /// What the tokens must learn when `new` replaces this store without the changes in between. A
+    /// user that was deleted and added again has another salt.
+    #[doc(hidden)]
+    pub fn events_until(&self, new: &Self) -> Vec<AuthEvent> {
+        let is_changed = |(name, old): &(&String, &Account)| {
+            new.users.get(*name).is_none_or(|it| it.user.password != old.user.password)
+        };
+        let changed = self.users.iter().filter(is_changed);
+        let switch = if new.enabled { AuthEvent::Enabled } else { AuthEvent::Disabled };
+        changed.map(|(name, _)| AuthEvent::LoggedOut(name.clone())).chain([switch]).collect()
+    }
+
     /// Merges the current permissions of the user's roles.
     fn account(&self, user: User) -> Account {
         let permissions =

@@ -4,7 +4,7 @@ use kijabi_proto::standby::Part;
 
 use super::{REFUSED, seed};
 use crate::auth::rows::{ENABLED, REVISION, ROLES, USERS};
-use crate::auth::{Auth, AuthEvent};
+use crate::auth::Auth;
 use crate::error::Error;
 use crate::exchange::Taking;
 use crate::machine::Machine;
@@ -39,22 +39,14 @@ pub(super) fn replace(
         return Err(REFUSED);
     }
     let old = std::mem::replace(&mut machine.auth, new);
-    let password = |auth: &Auth, name: &str| auth.password_hash(name).ok().map(|it| it.hash);
+    applied.auth.extend(old.events_until(&machine.auth));
     for name in old.user_names() {
         applied.state.delete(Table::Cluster, [USERS, name.as_bytes()].concat());
-        if password(&old, &name) != password(&machine.auth, &name) {
-            applied.auth.push(AuthEvent::LoggedOut(name));
-        }
     }
     for name in old.role_names() {
         applied.state.delete(Table::Cluster, [ROLES, name.as_bytes()].concat());
     }
     applied.state.delete(Table::Cluster, ENABLED);
     applied.state.ops.extend(rows.ops.iter().filter(|op| is_auth(op)).cloned());
-    applied.auth.push(if machine.auth.enabled() {
-        AuthEvent::Enabled
-    } else {
-        AuthEvent::Disabled
-    });
     Ok(())
 }

@@ -162,11 +162,6 @@ impl ApplyHooks {
         Arc::clone(&self.auth)
     }
 
-    /// Sets whether auth is enabled, after the state was reloaded.
-    pub(crate) fn set_auth_enabled(&self, enabled: bool) {
-        self.auth.set_enabled(enabled);
-    }
-
     /// Subscribes to the applied index.
     pub(crate) fn watch_applied(&self) -> watch::Receiver<LogIndex> {
         self.applied.subscribe()

@@ -219,11 +219,7 @@ async fn copies_users(url: &str) {
     let mut source = log_in(url, "root", PASSWORD).await.unwrap();
     source.user_add("gone", "old", None).await.unwrap();
     put(&mut source, "open", "v").await;
-    let mut standby = Cluster::prepare(1, &[url]);
-    (standby.options.standby.user, standby.options.standby.password) =
-        ("root".into(), PASSWORD.into());
-    standby.start().await;
-    standby.reaches(State::Following).await;
+    let mut standby = standby_as_root(url).await;
     assert!(dump(standby.url(0)).await.is_none(), "a read needs a login");
     assert!(log_in(standby.url(0), "gone", "old").await.is_some());
 
@@ -258,4 +254,40 @@ async fn users_of_kijabi_are_copied() {
 #[ignore = "needs etcd"]
 async fn users_of_etcd_are_copied() {
     copies_users(&Etcd::single().await.url).await;
+}
+
+pub(crate) async fn standby_as_root(source: &str) -> Cluster {
+    let mut standby = Cluster::prepare(1, &[source]);
+    (standby.options.standby.user, standby.options.standby.password) =
+        ("root".into(), PASSWORD.into());
+    standby.start().await;
+    standby.reaches(State::Following).await;
+    standby
+}
+
+/// A member that installs a snapshot of Raft replaces its state by the same function.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_seed_ends_the_logins_of_replaced_users_only() {
+    let mut source = Cluster::primary(1).await;
+    enable_auth(&mut client(source.url(0)).await).await;
+    let mut root = log_in(source.url(0), "root", PASSWORD).await.unwrap();
+    root.user_add("again", "old", None).await.unwrap();
+    let relay = Relay::start(source.url(0)).await;
+    let mut standby = standby_as_root(&relay.url).await;
+    let mut kept = log_in(standby.url(0), "root", PASSWORD).await.unwrap();
+    let mut replaced = log_in(standby.url(0), "again", "old").await.unwrap();
+    relay.cut();
+    root.user_delete("again").await.unwrap();
+    root.user_add("again", "new", None).await.unwrap();
+    root.user_grant_role("again", "root").await.unwrap();
+    put(&mut root, "k", "1").await;
+    let revision = put(&mut root, "k", "2").await;
+    root.compact(revision, None).await.unwrap();
+    relay.heal();
+    let local = || Some(GetOptions::new().with_serializable());
+    eventually("it is seeded", async || kept.get("k", local()).await.unwrap().take_kvs().pop())
+        .await;
+    let refusal = replaced.get("k", local()).await.unwrap_err().to_string();
+    assert!(refusal.contains("invalid auth token"), "{refusal}");
+    tokio::join!(standby.stop(), source.stop());
 }

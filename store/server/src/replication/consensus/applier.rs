@@ -250,6 +250,7 @@ impl Applier {
                 "{machine:?}, {:?}",
                 *current
             );
+            inner.hooks.auth().apply(&current.auth().events_until(machine.auth()));
             // Only a standby's leader replaces its own state.
             if std::mem::replace(&mut *current, machine).leases_primary() {
                 current.leases_promote(inner.hooks.now_ms(), 0);
@@ -260,7 +261,6 @@ impl Applier {
         }
         // Closing blocks on the disk.
         let closing = kijabi_base::tasks::blocking(move || drop(old));
-        inner.hooks.set_auth_enabled(inner.machine.read().auth().enabled());
         let log_id = meta.last_log_id.map_or((Term(0), 0), |id| (id.leader_id.term, id.index));
         inner.hooks.snapshot_installed(log_id, inner.machine.read().revision());
         Ok(closing.await?)
