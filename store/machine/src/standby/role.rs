@@ -59,7 +59,7 @@ fn follow(record: &mut Record, change: &Change, revision: i64) -> Option<()> {
                 && (!is_seeded || install.cluster_id == record.cluster_id) =>
         {
             (record.cluster_id, record.parts, record.verified) = (install.cluster_id, 0, None);
-            record.source = install.source;
+            (record.source, record.restored) = (install.source, install.restored);
         }
         Change::Revisions(revisions)
             if is_seeded && [0, record.parts].contains(&revisions.parts) =>

@@ -97,12 +97,13 @@ impl Replica {
         self.0.watch_applied()
     }
 
-    /// Hashes the keys up to `revision`; `None` if that is compacted or in the future.
-    pub async fn hash(&self, revision: i64) -> Result<Option<Hash>, ReplicaError> {
+    /// Hashes the keys up to `revision`; `None` if that is compacted or in the future. It includes
+    /// the empty row of an etcd that was `restored` at that revision.
+    pub async fn hash(&self, revision: i64, restored: Option<i64>) -> Result<Option<Hash>, ReplicaError> {
         let machine = self.0.serializable().shared();
         let hashing = move || {
             let state = machine.read().state();
-            hash::hash_kv(&machine, &*state, revision)
+            hash::hash_kv_restored(&machine, &*state, revision, restored)
         };
         match tasks::upkeep("hash of a standby", hashing).await.ok_or(Error::Stopped)? {
             Ok(it) => Ok(Some(Hash { hash: it.hash, compacted: it.compacted })),

@@ -149,6 +149,17 @@ pub(crate) fn hash_kv(
     state: &dyn StateReader,
     requested: i64,
 ) -> Result<KvHash, Error> {
+    hash_kv_restored(machine, state, requested, None)
+}
+
+/// Hashes as an etcd does whose last restore left an empty row at revision `restored`. It takes that
+/// row for a key that is never deleted, and Kijabi has no such row.
+pub(crate) fn hash_kv_restored(
+    machine: &MachineLock,
+    state: &dyn StateReader,
+    requested: i64,
+    restored: Option<i64>,
+) -> Result<KvHash, Error> {
     loop {
         let (current, compacted) = {
             let machine = machine.read();
@@ -161,7 +172,9 @@ pub(crate) fn hash_kv(
             return Err(Error::FutureRevision);
         }
         let up_to = if requested == 0 { current } else { requested };
-        let live = live_rows(machine, compacted, up_to);
+        let mut live = live_rows(machine, compacted, up_to);
+        live.restored = restored.filter(|revision| *revision <= up_to);
+        live.is_empty &= live.restored.is_none();
         let hash = hash_rows(state, compacted, up_to, &live, &Shutdown::new())?;
         // A compaction in between may have removed rows that should have counted.
         if machine.read().compacted_revision() == compacted {
@@ -173,7 +186,7 @@ pub(crate) fn hash_kv(
 /// The rows at or below `compacted` that are live at `up_to`. Writes may interleave, since a past
 /// revision does not change.
 fn live_rows(machine: &MachineLock, compacted: i64, up_to: i64) -> LiveRows {
-    let mut live = LiveRows { old: Vec::new(), is_empty: true };
+    let mut live = LiveRows { old: Vec::new(), is_empty: true, restored: None };
     let mut next = Some(Box::<[u8]>::default());
     while let Some(from) = next {
         next = machine.read().visit_part_at(up_to, &from, KEYS_PER_LOCK, |row| {
@@ -192,6 +205,8 @@ struct LiveRows {
     old: Vec<(i64, u32)>,
     /// Whether no row at all is alive; etcd then skips none.
     is_empty: bool,
+    /// The revision of an empty row that is not stored.
+    restored: Option<i64>,
 }
 
 fn hash_rows(
@@ -201,7 +216,7 @@ fn hash_rows(
     live: &LiveRows,
     stop: &Shutdown,
 ) -> Result<u32, Error> {
-    let mut rows = 0_usize;
+    let (mut rows, mut restored) = (0_usize, live.restored);
     let mut crc = crc32c::crc32c(Table::Key.name().as_bytes());
     // etcd accepts a negative revision too; it selects no rows.
     let end = Row::first_key_of(up_to.saturating_add(1).max(0));
@@ -217,6 +232,9 @@ fn hash_rows(
             return ControlFlow::Break(());
         }
         let Some(row) = Row::parse(key) else { return ControlFlow::Continue(()) };
+        if let Some(revision) = restored.take_if(|revision| *revision < row.main) {
+            crc = crc32c::crc32c_append(crc, &Row::first_key_of(revision));
+        }
         let is_compacted = row.main <= compacted
             && !live.is_empty
             && live.old.binary_search(&(row.main, row.sub)).is_err();
@@ -228,5 +246,5 @@ fn hash_rows(
         }
         ControlFlow::Continue(())
     })?;
-    Ok(crc)
+    Ok(restored.map_or(crc, |revision| crc32c::crc32c_append(crc, &Row::first_key_of(revision))))
 }

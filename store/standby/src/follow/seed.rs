@@ -50,13 +50,14 @@ pub(super) async fn seed(leader: &Leader, link: &Link) -> Result<(), Error> {
         leader.propose(Change::Stage(Stage { number: parts, part: Some(part) })).await?;
         parts += 1;
     }
-    let revision = reading.await.map_err(|error| Error::Transient(error.to_string()))??;
+    let install = reading.await.map_err(|error| Error::Transient(error.to_string()))??;
+    let revision = install.revision;
     if revision < head.revision {
         return Err(Error::Transient(format!("{} has sent an outdated snapshot", link.url)));
     }
     let raft_index = head.raft_index.unwrap_or(0);
     let source = Some(Position { raft_term: head.raft_term, raft_index, current_ms: head.time_ms });
-    let install = Install { parts, revision, cluster_id: head.cluster_id, source };
+    let install = Install { parts, cluster_id: head.cluster_id, source, ..install };
     // The proposal's result is lost with the state that it replaces, and may take minutes.
     let _ = leader.propose(Change::Install(install)).await;
     while leader.replica.barrier().await.is_err() {
@@ -69,17 +70,22 @@ pub(super) async fn seed(leader: &Leader, link: &Link) -> Result<(), Error> {
     Ok(())
 }
 
-/// Sends the snapshot's rows in parts, and returns its revision.
-fn read(download: &Download, replica: &Replica, parts: &mpsc::Sender<Part>) -> Result<i64, Error> {
+/// Sends the snapshot's rows in parts, and returns what they tell of its revisions.
+fn read(download: &Download, replica: &Replica, parts: &mpsc::Sender<Part>) -> Result<Install, Error> {
     let (mut importer, mut part, mut bytes) = (Taking::default(), Part::default(), 0);
     let send = |part| parts.blocking_send(part).map_err(|_| Error::Transient("cancelled".into()));
-    let copied = replica.read(Machine::revision);
+    let (copied, mut restored) = (replica.read(Machine::revision), 0);
     for bucket in [Bucket::Key, Bucket::Meta, Bucket::Lease].into_iter().chain(AUTH_BUCKETS) {
         download.scan(bucket, |row| {
             let imported = importer.row(bucket, &row.key, &row.value, &mut StateBatch::default());
             imported.map_err(|error| Error::Blocked(format!("the source's snapshot: {error}")))?;
-            if bucket == Bucket::Key {
-                check_history(replica, copied, &row)?;
+            match Row::parse(&row.key).filter(|_| bucket == Bucket::Key) {
+                Some(Row { main, .. }) if row.value.is_empty() => {
+                    check_restore(replica, main)?;
+                    restored = main;
+                }
+                Some(Row { main, .. }) if main <= copied => check_history(replica, main, &row)?,
+                _ => {}
             }
             bytes += row.encoded_len();
             part.rows.push(row);
@@ -90,14 +96,21 @@ fn read(download: &Download, replica: &Replica, parts: &mpsc::Sender<Part>) -> R
             Ok(())
         })?;
     }
-    send(part).map(|()| importer.revision())
+    send(part)?;
+    Ok(Install { revision: importer.revision(), restored, ..Install::default() })
 }
 
-/// Checks that a row up to the `copied` revision is the copy's own, unless that has compacted it.
-fn check_history(replica: &Replica, copied: i64, row: &pb::Row) -> Result<(), Error> {
-    // A restore leaves an empty row.
-    let parsed = Row::parse(&row.key).filter(|it| it.main <= copied && !row.value.is_empty());
-    let Some(Row { main, .. }) = parsed else { return Ok(()) };
+/// Checks that the restore which left an empty row at `revision` came before the copy was made.
+fn check_restore(replica: &Replica, revision: i64) -> Result<(), Error> {
+    let record = replica.record();
+    if record.cluster_id == 0 || revision <= record.restored {
+        return Ok(());
+    }
+    Err(Error::Diverged(format!("the source was restored, and raised to revision {revision}")))
+}
+
+/// Checks that a row of the copied revision `main` is the copy's own, unless that has compacted it.
+fn check_history(replica: &Replica, main: i64, row: &pb::Row) -> Result<(), Error> {
     let own = replica.read(Machine::state).get(Table::Key, &row.key);
     let is_own = match own.map_err(|error| Error::Transient(error.to_string()))? {
         Some(own) => own == row.value,

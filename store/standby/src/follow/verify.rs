@@ -80,7 +80,12 @@ async fn compare(
     let revision = theirs.hash_revision;
     leader.reach(revision).await?;
     compact(leader, theirs.compact_revision).await?;
-    let ours = leader.replica.hash(revision).await?;
+    let restored = Some(leader.replica.record().restored).filter(|it| *it > 0);
+    let mut ours = leader.replica.hash(revision, restored).await?;
+    // A Kijabi may write an empty row into its snapshot too, but does not hash it.
+    if restored.is_some() && ours.is_some_and(|it| it.hash != theirs.hash) {
+        ours = leader.replica.hash(revision, None).await?;
+    }
     let Some(ours) = ours.filter(|it| it.compacted == theirs.compact_revision) else {
         return Ok(Comparison::Void);
     };

@@ -1,9 +1,11 @@
 //! A standby stops, and keeps its data, when the source's history is not its own.
 
+use std::path::Path;
 use std::process::Command;
 
 use kijabi_proto::mvccpb::KeyValue;
 use kijabi_proto::standby::promote_request::Step;
+use kijabi_server::backup::{NewMember, Source};
 use kijabi_standby::State;
 use prost::Message as _;
 
@@ -102,28 +104,21 @@ async fn an_emptied_source_that_has_compacted_does_not_seed_it() {
     assert!(reason.ends_with("its revision 2 is not the copy's"), "{reason}");
 }
 
-/// Its revisions look like those of a source that has compacted.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd 3.7"]
-async fn an_etcd_that_was_restored_with_a_raised_revision_stops_it() {
-    let mut etcd = Etcd::single().await;
-    let mut writer = client(&etcd.url).await;
-    put(&mut writer, "saved", "v").await;
-    let (mut blobs, mut snapshot) = (writer.snapshot().await.unwrap(), Vec::new());
+async fn save(source: &str, directory: &Path) {
+    let (mut blobs, mut snapshot) = (client(source).await.snapshot().await.unwrap(), Vec::new());
     while let Some(response) = blobs.message().await.unwrap() {
         snapshot.extend_from_slice(response.blob());
     }
-    std::fs::write(etcd.dir.path().join("snapshot"), snapshot).unwrap();
-    for _ in 0..20 {
-        put(&mut writer, "later", "v").await;
-    }
-    let peer = writer.member_list().await.unwrap().members()[0].peer_urls()[0].clone();
-    let mut standby = Cluster::standby(1, &etcd.url).await;
-    let kept = dump(standby.url(0)).await;
+    std::fs::write(directory.join("snapshot"), snapshot).unwrap();
+}
+
+/// Restores what was saved, with a raised revision.
+async fn restore(etcd: &mut Etcd) {
+    let members = client(&etcd.url).await.member_list().await.unwrap();
+    let peer = &members.members()[0].peer_urls()[0];
     etcd.kill();
-    std::fs::rename(etcd.dir.path().join("data"), etcd.dir.path().join("lost")).unwrap();
-    let etcdutl =
-        std::path::Path::new(&std::env::var("KIJABI_TEST_ETCD").unwrap()).with_file_name("etcdutl");
+    std::fs::remove_dir_all(etcd.dir.path().join("data")).unwrap();
+    let etcdutl = Path::new(&std::env::var("KIJABI_TEST_ETCD").unwrap()).with_file_name("etcdutl");
     let line = format!(
         "snapshot restore snapshot --data-dir=data --name=e0 --initial-cluster=e0={peer} \
          --initial-advertise-peer-urls={peer} --bump-revision=1000 --mark-compacted"
@@ -132,8 +127,88 @@ async fn an_etcd_that_was_restored_with_a_raised_revision_stops_it() {
         Command::new(etcdutl).args(line.split(' ')).current_dir(&etcd.dir).output().unwrap();
     assert!(restored.status.success(), "{restored:?}");
     etcd.start().await;
-    let reason = standby.reaches(State::Stopped).await;
-    assert!(reason.contains("is at Raft index"), "{reason}");
-    assert_eq!(dump(standby.url(0)).await, kept);
+}
+
+async fn put_many(url: &str, count: usize) -> i64 {
+    let mut writer = client(url).await;
+    for _ in 1..count {
+        put(&mut writer, "many", "v").await;
+    }
+    put(&mut writer, "many", "v").await
+}
+
+/// Its revisions look like those of a source that has compacted.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd 3.7"]
+async fn an_etcd_that_was_restored_with_a_raised_revision_stops_it() {
+    for (refill, expected) in [(1, "is at Raft index"), (60, "raised to revision 1002")] {
+        let mut etcd = Etcd::single().await;
+        put(&mut client(&etcd.url).await, "saved", "v").await;
+        save(&etcd.url, etcd.dir.path()).await;
+        put_many(&etcd.url, 20).await;
+        let mut standby = Cluster::standby(1, &etcd.url).await;
+        let kept = dump(standby.url(0)).await;
+        standby.stop().await;
+        restore(&mut etcd).await;
+        put_many(&etcd.url, refill).await;
+        standby.start().await;
+        let reason = standby.reaches(State::Stopped).await;
+        assert!(reason.contains(expected), "{reason}");
+        assert_eq!(dump(standby.url(0)).await, kept);
+        standby.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd 3.7"]
+async fn an_etcd_that_was_restored_twice_before_is_followed() {
+    let mut etcd = Etcd::single().await;
+    for _ in 0..2 {
+        put_many(&etcd.url, 2).await;
+        save(&etcd.url, etcd.dir.path()).await;
+        restore(&mut etcd).await;
+    }
+    let mut standby = Cluster::standby(1, &etcd.url).await;
     standby.stop().await;
+    let revision = put_many(&etcd.url, 5).await;
+    client(&etcd.url).await.compact(revision - 1, None).await.unwrap();
+    standby.start().await;
+    becomes_equal(standby.url(0), &etcd.url).await;
+    standby.reaches(State::Following).await;
+    standby.stop().await;
+}
+
+/// Without a compaction, its snapshot has an empty row.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_kijabi_is_followed_only_by_a_later_standby() {
+    for mark_compacted in [true, false] {
+        let mut source = Cluster::primary(1).await;
+        put(&mut client(source.url(0)).await, "saved", "v").await;
+        save(source.url(0), source.dir.path()).await;
+        put_many(source.url(0), 2).await;
+        let mut standby = Cluster::standby(1, source.url(0)).await;
+        let kept = dump(standby.url(0)).await;
+        tokio::join!(standby.stop(), source.stop());
+        let config = &mut source.configs[0];
+        config.data_dir = source.dir.path().join("restored");
+        let member = NewMember {
+            name: config.name.clone(),
+            initial_cluster: config.initial_cluster.clone(),
+            initial_cluster_token: config.initial_cluster_token.clone(),
+            initial_advertise_peer_urls: config.initial_advertise_peer_urls.join(","),
+            data_dir: config.data_dir.clone(),
+            wal_dir: None,
+            bump_revision: 1000,
+            mark_compacted,
+        };
+        member.make(&Source::Database(source.dir.path().join("snapshot"))).unwrap();
+        source.start().await;
+        let mut later = Cluster::standby(1, source.url(0)).await;
+        put_many(source.url(0), 60).await;
+        standby.start().await;
+        let reason = standby.reaches(State::Stopped).await;
+        assert!(reason.contains("the source was emptied or restored"), "{reason}");
+        assert_eq!(dump(standby.url(0)).await, kept);
+        tokio::join!(later.stop(), standby.stop(), source.stop());
+    }
 }
