@@ -53,6 +53,11 @@ pub(crate) fn version(url: &str, status: &StatusResponse) -> Result<(), Error> {
     Err(Error::Blocked(format!("{url} has version {found}: a standby follows 3.4 to 3.{newest}")))
 }
 
+/// Whether it is an etcd 3.4 or 3.5.
+pub(crate) fn is_before_3_6(status: &StatusResponse) -> bool {
+    Version::parse(&status.version).is_none_or(|it| it < Version { major: 3, minor: 6 })
+}
+
 /// Checks that a copy of this size fits.
 pub(crate) fn quota(config: &Config, bytes: u64) -> Result<(), Error> {
     let quota = config.quota_bytes;

@@ -69,16 +69,21 @@ impl Taking {
 
     /// The current revision.
     pub fn revision(&self) -> i64 {
-        let compacted = self.scheduled.max(self.finished).unwrap_or(1);
-        self.last_revision.max(compacted).max(1)
+        self.last_revision.max(self.compacted().unwrap_or(1)).max(1)
+    }
+
+    /// The compacted revision. A finished compaction was also scheduled, in whatever order etcd wrote
+    /// the two.
+    #[doc(hidden)]
+    pub fn compacted(&self) -> Option<i64> {
+        self.scheduled.max(self.finished)
     }
 
     /// Finishes the import by writing the current and compact revisions, which Kijabi stores
     /// explicitly.
     pub fn finish(&self, batch: &mut StateBatch) {
         meta::put_i64(batch, meta::REVISION, self.revision());
-        // A finished compaction was also scheduled, in whatever order etcd wrote the two.
-        if let Some(scheduled) = self.scheduled.max(self.finished) {
+        if let Some(scheduled) = self.compacted() {
             meta::put_i64(batch, meta::COMPACT_SCHEDULED, scheduled);
         }
         if let Some(finished) = self.finished {

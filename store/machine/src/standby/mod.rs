@@ -60,6 +60,12 @@ impl Machine {
         self.standby.as_ref()
     }
 
+    /// The first revision of which a watch gets all events.
+    pub fn watchable_revision(&self) -> i64 {
+        let compacted = self.compacted_revision();
+        self.standby.as_ref().map_or(compacted, |record| record.watchable.max(compacted))
+    }
+
     /// Whether no client has ever changed it.
     pub fn is_unused(&self) -> bool {
         self.standby.is_none()

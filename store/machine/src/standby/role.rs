@@ -60,6 +60,7 @@ fn follow(record: &mut Record, change: &Change, revision: i64) -> Option<()> {
         {
             (record.cluster_id, record.parts, record.verified) = (install.cluster_id, 0, None);
             (record.source, record.restored) = (install.source, install.restored);
+            record.watchable = install.watchable;
         }
         Change::Revisions(revisions)
             if is_seeded && [0, record.parts].contains(&revisions.parts) =>
@@ -123,6 +124,6 @@ fn promote(record: &mut Record, change: &Change, revision: i64) -> Option<()> {
 
 fn take_over(record: &mut Record, promoted_by: u64) {
     let term_offset = record.source.unwrap_or_default().raft_term.saturating_add(TERM_MARGIN);
-    let (cluster_id, lifted) = (record.cluster_id, record.lifted);
-    *record = Record { cluster_id, term_offset, promoted_by, lifted, ..Record::default() };
+    let Record { cluster_id, lifted, watchable, .. } = *record;
+    *record = Record { cluster_id, term_offset, promoted_by, lifted, watchable, ..Record::default() };
 }

@@ -65,7 +65,7 @@ pub(super) fn cached(
     query: &HistoryQuery,
     key: CacheKey,
 ) -> Option<Arc<HistoryBatch>> {
-    let compacted = machine.read().compacted_revision();
+    let compacted = machine.read().watchable_revision();
     hub.history_cache.lock().find(&key, query.from, compacted)
 }
 
@@ -109,7 +109,7 @@ fn read(machine: &MachineLock, query: &HistoryQuery) -> Result<HistoryBatch, Sta
         }));
     }
     plan.fetch(&*state, &mut revisions, if deferred.is_empty() { usize::MAX } else { 0 })?;
-    let (compacted, mut deferred) = (machine.read().compacted_revision(), deferred.into_iter());
+    let (compacted, mut deferred) = (machine.read().watchable_revision(), deferred.into_iter());
     let encoded = |events| Arc::new(EncodedRevision::with_deferred(events, deferred.next()));
     Ok(HistoryBatch { revisions: revisions.into_iter().map(encoded).collect(), next, compacted })
 }

@@ -381,7 +381,7 @@ impl Session {
                 Some(last) if revisions.len() == WATCH_CATCH_UP_REVISIONS_MAX => last.revision + 1,
                 _ => published + 1,
             };
-            let compacted = self.source.machine.read().compacted_revision();
+            let compacted = self.source.machine.read().watchable_revision();
             self.finish_catch_up(&HistoryBatch { revisions, next, compacted });
         }
         None

@@ -18,6 +18,7 @@ use prost::Message as _;
 use tokio::sync::mpsc;
 
 use super::revisions::check_room;
+use crate::check;
 use crate::error::Error;
 use crate::leader::Leader;
 use crate::source::Link;
@@ -37,7 +38,8 @@ pub(super) struct Download {
 
 pub(super) async fn seed(leader: &Leader, link: &Link) -> Result<(), Error> {
     let head = leader.observe(link).await?;
-    let bytes = link.status().await?.db_size_in_use.unsigned_abs();
+    let status = link.status().await?;
+    let bytes = status.db_size_in_use.unsigned_abs();
     check_room(leader, bytes)?;
     tracing::info!(source = link.url, revision = head.revision, bytes, "seeding the standby");
     let download = Download::new(leader, link, bytes.saturating_mul(DISK_COPIES)).await?;
@@ -57,7 +59,11 @@ pub(super) async fn seed(leader: &Leader, link: &Link) -> Result<(), Error> {
     }
     let raft_index = head.raft_index.unwrap_or(0);
     let source = Some(Position { raft_term: head.raft_term, raft_index, current_ms: head.time_ms });
-    let install = Install { parts, cluster_id: head.cluster_id, source, ..install };
+    // Most such versions drop the deletions of the compacted revision (etcd#18089), which a watcher
+    // of the old copy may be waiting for.
+    let is_lossy = leader.replica.record().cluster_id != 0 && check::is_before_3_6(&status);
+    let watchable = if is_lossy { install.watchable } else { 0 };
+    let install = Install { parts, cluster_id: head.cluster_id, source, watchable, ..install };
     // The proposal's result is lost with the state that it replaces, and may take minutes.
     let _ = leader.propose(Change::Install(install)).await;
     while leader.replica.barrier().await.is_err() {
@@ -97,7 +103,8 @@ fn read(download: &Download, replica: &Replica, parts: &mpsc::Sender<Part>) -> R
         })?;
     }
     send(part)?;
-    Ok(Install { revision: importer.revision(), restored, ..Install::default() })
+    let watchable = importer.compacted().map_or(0, |revision| revision.saturating_add(1));
+    Ok(Install { revision: importer.revision(), restored, watchable, ..Install::default() })
 }
 
 /// Checks that the restore which left an empty row at `revision` came before the copy was made.

@@ -291,3 +291,25 @@ async fn a_new_seed_ends_the_logins_of_replaced_users_only() {
     assert!(refusal.contains("invalid auth token"), "{refusal}");
     tokio::join!(standby.stop(), source.stop());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
+async fn a_watcher_misses_no_deletion_at_the_compacted_revision_of_a_new_seed() {
+    let etcd = Etcd::single().await;
+    let (mut writer, relay) = (client(&etcd.url).await, Relay::start(&etcd.url).await);
+    put(&mut writer, "a", "v").await;
+    let mut standby = Cluster::standby(1, &relay.url).await;
+    let all = Some(WatchOptions::new().with_all_keys());
+    let mut watch = client(standby.url(0)).await.watch("", all).await.unwrap();
+    assert!(watch.message().await.unwrap().unwrap().created());
+    relay.cut();
+    writer.delete("a", None).await.unwrap();
+    writer.compact(3, Some(CompactionOptions::new().with_physical())).await.unwrap();
+    put(&mut writer, "b", "v").await;
+    relay.heal();
+    let response = watch.message().await.unwrap().unwrap();
+    let first = response.events().first().map(|it| it.kv().unwrap().mod_revision());
+    let expected = if etcd.is_before_3_6().await { (4, None) } else { (0, Some(3)) };
+    assert_eq!((response.compact_revision(), first), expected);
+    standby.stop().await;
+}

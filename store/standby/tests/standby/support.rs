@@ -271,6 +271,10 @@ impl Etcd {
         eventually("etcd serves", async || client(&self.url).await.get("k", None).await.ok()).await;
     }
 
+    pub(crate) async fn is_before_3_6(&self) -> bool {
+        client(&self.url).await.status().await.unwrap().version() < "3.6"
+    }
+
     pub(crate) fn signal(&self, name: &str) {
         let id = self.process.as_ref().unwrap().id().to_string();
         assert!(Command::new("kill").args(["-s", name, &id]).status().unwrap().success());
