@@ -10,6 +10,7 @@ use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{self as pb, Part, Stage};
 use prost::Message as _;
 
+use super::users::Gate;
 use crate::check;
 use crate::error::Error;
 use crate::leader::{Leader, Task};
@@ -26,7 +27,7 @@ pub(super) async fn copy(leader: &Leader, link: &Link) -> Result<(), Error> {
         // compacted revision, so a watch that began there would miss them (etcd#18089).
         let resumed = leader.revision();
         let revisions = link.revisions(resumed, fragment).await?;
-        let Err(error) = propose_all(leader, revisions, resumed).await;
+        let Err(error) = propose_all(leader, link, revisions, resumed).await;
         match error {
             Error::Source(source::Error::Compacted) => return Ok(()),
             Error::Source(source::Error::TooLarge) if !fragment => fragment = true,
@@ -50,10 +51,12 @@ pub(super) async fn copy(leader: &Leader, link: &Link) -> Result<(), Error> {
 
 async fn propose_all(
     leader: &Leader,
+    link: &Link,
     mut revisions: Revisions,
     resumed: i64,
 ) -> Result<std::convert::Infallible, Error> {
     let (mut parts, mut bytes, mut is_first) = (0, 0, true);
+    let mut gate = Gate::default();
     if leader.source_revision() <= resumed {
         leader.report(Task::Revisions, None);
     }
@@ -72,9 +75,8 @@ async fn propose_all(
             check_repeated(leader, &events[..repeated])?;
         }
         events.drain(..repeated);
-        if events.is_empty() {
-            continue;
-        }
+        let Some(last) = events.last().map(revision_of) else { continue };
+        gate.pass(leader, link, last).await?;
         bytes += events.iter().map(|event| event.encoded_len() as u64).sum::<u64>();
         // Deletions are the source's way out of a full quota.
         if events.iter().any(|event| event.r#type() == EventType::Put) {

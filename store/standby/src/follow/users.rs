@@ -1,5 +1,8 @@
 //! Copies the source's users and roles. Only a snapshot has their password hashes.
 
+use std::time::Duration;
+
+use kijabi_base::clock::{self, Instant};
 use kijabi_base::tasks;
 use kijabi_proto::standby::Part;
 use kijabi_proto::standby::command::Change;
@@ -8,10 +11,48 @@ use prost::Message as _;
 use super::seed::{AUTH_BUCKETS, Download};
 use crate::error::Error;
 use crate::leader::Leader;
-use crate::source::Link;
+use crate::source::{self, Link};
 
 /// They go into one entry of the log.
 const BYTES_MAX: usize = 32 << 20;
+/// The least time between two questions of a [`Gate`], which bounds their cost to the source.
+const GATE_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Keeps a copy without auth from getting what the source wrote after it enabled auth. A watch that
+/// was opened before goes on.
+#[derive(Default)]
+pub(super) struct Gate {
+    /// Up to this revision, the source is known to have let anybody read.
+    open: i64,
+    next: Option<Instant>,
+}
+
+impl Gate {
+    /// Returns when `revision`, which `link` has sent, may be copied.
+    pub(super) async fn pass(&mut self, leader: &Leader, link: &Link, revision: i64) -> Result<(), Error> {
+        let has_auth = || leader.replica.read(|it| it.auth().enabled());
+        if revision <= self.open || has_auth() {
+            return Ok(());
+        }
+        tokio::time::sleep_until(self.next.unwrap_or_else(clock::now)).await;
+        self.next = Some(clock::now() + GATE_INTERVAL);
+        match link.open_revision().await {
+            Ok(Some(open)) => self.open = open,
+            // It is fenced, and a promotion copies its users.
+            Err(source::Error::NotPrimary(_)) => self.open = revision,
+            Err(error) => return Err(error.into()),
+            Ok(None) => {
+                let _copying = leader.copying.lock().await;
+                // This connection may be from before a login was possible.
+                copy(leader, &leader.source.connect(&link.url).await?).await?;
+                if !has_auth() {
+                    return Err(Error::Transient("the source's users are not copied yet".into()));
+                }
+            }
+        }
+        Ok(())
+    }
+}
 
 /// Copies them if they may have changed. Returns whether the source tells when they do.
 pub(crate) async fn copy(leader: &Leader, link: &Link) -> Result<bool, Error> {

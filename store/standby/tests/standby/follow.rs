@@ -313,3 +313,26 @@ async fn a_watcher_misses_no_deletion_at_the_compacted_revision_of_a_new_seed() 
     assert_eq!((response.compact_revision(), first), expected);
     standby.stop().await;
 }
+
+async fn hides_what_follows_auth_enable(url: &str) {
+    let mut standby = standby_as_root(url).await;
+    enable_auth(&mut client(url).await).await;
+    let revision = put(&mut log_in(url, "root", PASSWORD).await.unwrap(), "secret", "v").await;
+    eventually("it is copied", async || (standby.leader().await.1.revision == revision).then_some(()))
+        .await;
+    assert_eq!(dump(standby.url(0)).await, None);
+    standby.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_kijabi_writes_after_auth_enable_needs_a_login() {
+    let mut source = Cluster::primary(1).await;
+    hides_what_follows_auth_enable(source.url(0)).await;
+    source.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
+async fn what_etcd_writes_after_auth_enable_needs_a_login() {
+    hides_what_follows_auth_enable(&Etcd::single().await.url).await;
+}
