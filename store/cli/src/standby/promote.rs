@@ -55,7 +55,8 @@ fn request(step: Step) -> PromoteRequest {
 
 async fn promote(leader: &mut Leader<'_>, stop_command: Option<&str>) -> anyhow::Result<()> {
     say(format_args!("comparing hashes, leases and users; then fencing the source"));
-    leader.step(request(Step::Prepare)).await?;
+    let has_stop_command = stop_command.is_some();
+    leader.step(PromoteRequest { has_stop_command, ..request(Step::Prepare) }).await?;
     let promotion = leader
         .record()
         .promotion
@@ -69,7 +70,7 @@ async fn promote(leader: &mut Leader<'_>, stop_command: Option<&str>) -> anyhow:
         Some(_) => say(format_args!("a fenced Kijabi need not stop, so --stop-command is not run")),
         None => {}
     }
-    let (token, was_stopped) = (promotion.token, stop_command.is_some());
+    let (token, was_stopped) = (promotion.token, has_stop_command);
     let mut awaited = Vec::new();
     while !leader.is_promoted() {
         leader.step(PromoteRequest { token, was_stopped, ..request(Step::Commit) }).await?;
@@ -79,7 +80,12 @@ async fn promote(leader: &mut Leader<'_>, stop_command: Option<&str>) -> anyhow:
             awaited = running;
         }
     }
-    say(format_args!("promoted at revision {}: no acknowledged write is lost", promotion.revision));
+    let unless = if promotion.has_weak_alarm {
+        ", unless etcd's log shows a NOSPACE alarm just before it stopped"
+    } else {
+        ""
+    };
+    say(format_args!("promoted at revision {}: no acknowledged write is lost{unless}", promotion.revision));
     Ok(())
 }
 

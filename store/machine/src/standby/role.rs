@@ -48,7 +48,10 @@ fn follow(record: &mut Record, change: &Change, revision: i64) -> Option<()> {
         return None;
     }
     let is_seeded = record.cluster_id != 0;
+    let is_unguarded = record.promotion.as_ref().is_some_and(|it| it.has_weak_alarm);
     match change {
+        // Anybody may have changed the source's users.
+        Change::Install(_) | Change::Users(_) if is_unguarded => return None,
         Change::Stage(stage) if [0, record.parts].contains(&stage.number) => {
             record.parts = stage.number + 1;
         }
@@ -114,6 +117,7 @@ fn promote(record: &mut Record, change: &Change, revision: i64) -> Option<()> {
         (Change::Aborted(token), Some(promotion))
             if *token == promotion.token && promotion.phase() == Phase::Aborting =>
         {
+            record.aborted = if promotion.is_etcd { *token } else { 0 };
             record.promotion = None;
         }
         (Change::Force(raised), _) if is_seeded && *raised > revision => take_over(record, 0),

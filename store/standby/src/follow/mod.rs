@@ -22,6 +22,7 @@ use self::verify::compact;
 use crate::check;
 use crate::error::Error;
 use crate::leader::{Leader, Task};
+use crate::promote::fence;
 use crate::source::{self, Link};
 
 const RECONNECT: Backoff = Backoff { min: Duration::from_millis(50), max: Duration::from_secs(2) };
@@ -141,6 +142,7 @@ async fn seed(leader: &Leader, link: &Link, due: &mut Due) -> Result<(), Error> 
 async fn poll(leader: &Leader, link: &Link) -> Result<(), Error> {
     let polling = async {
         leader.observe(link).await?;
+        fence::lift_late(leader, link).await?;
         let known = leader.replica.read(Machine::compacted_revision);
         match link.compacted_above(known).await? {
             Some(revision) => compact(leader, revision).await,

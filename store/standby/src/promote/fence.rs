@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kijabi_base::clock;
 use kijabi_proto::etcdserverpb::alarm_request::AlarmAction;
-use kijabi_proto::etcdserverpb::{AlarmRequest, AlarmType};
+use kijabi_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use kijabi_proto::standby::{FenceRequest, FenceResponse, Promotion};
 use tonic::Code;
 
@@ -24,10 +24,8 @@ pub(super) async fn set(
 ) -> Result<(Link, Option<FenceResponse>), Error> {
     let (link, told) = change(leader, promotion, false).await?;
     // After this alarm is set: of two standbys, at least one sees the other's.
-    if promotion.is_etcd && alarms(&link).await? != [promotion.token] {
-        return Err(Error::Blocked(
-            "the source has another CORRUPT alarm, perhaps of another standby".into(),
-        ));
+    if promotion.is_etcd && let Some(flaw) = flaw(&link, promotion).await? {
+        return Err(Error::Blocked(flaw.into()));
     }
     Ok((link, told))
 }
@@ -36,13 +34,37 @@ pub(super) async fn lift(leader: &Leader, promotion: &Promotion) -> Result<(), E
     change(leader, promotion, true).await.map(drop)
 }
 
-/// Whether someone else has lifted a fence that was set.
-pub(super) async fn is_gone(link: &Link, promotion: &Promotion) -> Result<bool, source::Error> {
-    if promotion.is_etcd {
-        return Ok(!alarms(link).await?.contains(&promotion.token));
+/// Lifts the alarm of the last aborted promotion, if a delayed request has set it again.
+pub(crate) async fn lift_late(leader: &Leader, link: &Link) -> Result<(), Error> {
+    let token = leader.replica.record().aborted;
+    // The status names the alarms, and costs no entry in etcd's log.
+    if token != 0 && link.status().await?.errors.iter().any(|it| it.contains(&token.to_string())) {
+        tracing::warn!("lifting the late fence of an aborted promotion");
+        alarm(link, AlarmAction::Deactivate, token).await?;
     }
-    // Its absence could be a member's lag.
-    Ok(link.record().await?.is_some_and(|record| record.lifted == promotion.token))
+    Ok(())
+}
+
+/// Why the fence does not hold; for a promotion that has no token yet, why it would not.
+pub(super) async fn flaw(link: &Link, promotion: &Promotion) -> Result<Option<&'static str>, source::Error> {
+    const LIFTED: &str = "someone else has lifted the source's fence";
+    let token = promotion.token;
+    if !promotion.is_etcd {
+        // Its absence could be a member's lag.
+        return Ok(link.record().await?.filter(|record| record.lifted == token).map(|_| LIFTED));
+    }
+    // The call goes through etcd's log, so they are current.
+    let alarms = alarm(link, AlarmAction::Get, 0).await?;
+    let of = |kind| alarms.iter().filter(move |it| it.alarm() == kind).map(|it| it.member_id);
+    Ok(if of(AlarmType::Corrupt).any(|id| token == 0 || id != token) {
+        Some("the source has a CORRUPT alarm, perhaps of another standby")
+    } else if token != 0 && of(AlarmType::Corrupt).next().is_none() {
+        Some(LIFTED)
+    } else if promotion.has_weak_alarm && of(AlarmType::Nospace).next().is_some() {
+        Some("the source has a NOSPACE alarm, which undoes the fence of an etcd before 3.6: make room in it, and disarm that alarm")
+    } else {
+        None
+    })
 }
 
 /// Connects to any member of the source.
@@ -97,18 +119,13 @@ async fn change(
     Err(failure)
 }
 
-/// The member ids of etcd's `CORRUPT` alarms. The call goes through its log, so they are current.
-pub(super) async fn alarms(link: &Link) -> Result<Vec<u64>, source::Error> {
-    alarm(link, AlarmAction::Get, 0).await
-}
-
+/// Sets or lifts a `CORRUPT` alarm, or lists the alarms of all kinds.
 async fn alarm(
     link: &Link,
     action: AlarmAction,
     member_id: u64,
-) -> Result<Vec<u64>, source::Error> {
-    let request =
-        AlarmRequest { action: action.into(), member_id, alarm: AlarmType::Corrupt.into() };
-    let response = link.call(link.maintenance().alarm(link.request(request))).await?;
-    Ok(response.alarms.into_iter().map(|alarm| alarm.member_id).collect())
+) -> Result<Vec<AlarmMember>, source::Error> {
+    let kind = if action == AlarmAction::Get { AlarmType::None } else { AlarmType::Corrupt };
+    let request = AlarmRequest { action: action.into(), member_id, alarm: kind.into() };
+    Ok(link.call(link.maintenance().alarm(link.request(request))).await?.alarms)
 }

@@ -14,7 +14,7 @@ use tonic_prost::ProstCodec;
 
 use super::stopped::{Port, probe};
 use super::{fence, refuse};
-use crate::check::resolve;
+use crate::check::{is_before_3_6, resolve};
 use crate::error::Error;
 use crate::leader::Leader;
 use crate::source::{Link, Source};
@@ -26,16 +26,18 @@ pub(super) async fn find(leader: &Leader) -> Result<(Link, Promotion), Error> {
     if is_etcd && is_kijabi(&link).await? {
         return refuse(format!("{} is a Kijabi that cannot be fenced: upgrade it first", link.url));
     }
-    if is_etcd && !fence::alarms(&link).await?.is_empty() {
-        return refuse("the source has a CORRUPT alarm, perhaps of another standby");
-    }
-    let (members, mut promotion) =
+    let (mut members, mut promotion) =
         (link.members().await?, Promotion { is_etcd, ..Promotion::default() });
+    // etcd's learners take no writes and renew no leases.
+    members.retain(|member| !(is_etcd && member.is_learner));
     let found =
         join_all(members.iter().map(|member| locate(&leader.source, member, is_etcd))).await;
     for (member, found) in members.iter().zip(found) {
         match found {
-            Found::Running(url) => promotion.running.push(url),
+            Found::Running { url, is_before_3_6 } => {
+                promotion.running.push(url);
+                promotion.has_weak_alarm |= is_etcd && is_before_3_6;
+            }
             // A Kijabi that is down may be of a version that ignores the fence.
             Found::Stopped(url) if is_etcd => promotion.stopped.push(url),
             _ => {
@@ -51,6 +53,9 @@ pub(super) async fn find(leader: &Leader) -> Result<(Link, Promotion), Error> {
     }
     if promotion.running.len() <= promotion.stopped.len() {
         return refuse("most members of the source cannot be reached: name them in --standby-of");
+    }
+    if is_etcd && let Some(flaw) = fence::flaw(&link, &promotion).await? {
+        return refuse(flaw);
     }
     Ok((link, promotion))
 }
@@ -88,7 +93,7 @@ async fn is_kijabi(link: &Link) -> Result<bool, Error> {
 }
 
 enum Found {
-    Running(String),
+    Running { url: String, is_before_3_6: bool },
     Stopped(String),
     Unknown,
 }
@@ -103,13 +108,11 @@ async fn locate(source: &Source, member: &Member, is_etcd: bool) -> Found {
     }
     for url in advertised.iter().copied().chain(&source.urls) {
         if let Ok(link) = source.connect(url).await
-            && link
-                .status()
-                .await
-                .is_ok_and(|it| it.header.is_some_and(|it| it.member_id == member.id))
+            && let Ok(status) = link.status().await
+            && status.header.is_some_and(|it| it.member_id == member.id)
             && link.record().await.is_ok_and(|record| record.is_none() == is_etcd)
         {
-            return Found::Running(url.clone());
+            return Found::Running { url: url.clone(), is_before_3_6: is_before_3_6(&status) };
         }
     }
     for url in &advertised {

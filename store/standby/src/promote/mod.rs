@@ -1,7 +1,7 @@
 //! The steps of a promotion. Only an operator's call commits one; the leader by itself may only
 //! abort it and lift the fence, which is always safe.
 
-mod fence;
+pub(crate) mod fence;
 mod members;
 mod stopped;
 
@@ -66,13 +66,13 @@ impl<'a> Promoter<'a> {
                     record.halted
                 ));
             }
-            (_, Step::Prepare) => self.prepare(pending).await?,
+            (_, Step::Prepare) => self.prepare(pending, request).await?,
             (_, Step::Commit) => running = self.commit(pending, request).await?,
         }
         Ok(Progress { running, ..leader.progress() })
     }
 
-    async fn prepare(&self, pending: Option<&Promotion>) -> Result<(), Error> {
+    async fn prepare(&self, pending: Option<&Promotion>, request: PromoteRequest) -> Result<(), Error> {
         let leader = self.leader;
         if leader.is_seeding() {
             return refuse("the standby is being seeded again");
@@ -86,6 +86,10 @@ impl<'a> Promoter<'a> {
                 }
                 let promotion =
                     Promotion { token: rng::positive_i64().cast_unsigned(), ..rehearsed? };
+                let has_auth = leader.replica.read(|it| it.auth().enabled());
+                if promotion.has_weak_alarm && has_auth && !request.has_stop_command {
+                    return refuse("a fenced etcd before 3.6 lets anybody read and change its users until it stops: give --stop-command");
+                }
                 leader.propose(Change::Prepare(promotion.clone())).await?;
                 promotion
             }
@@ -246,8 +250,7 @@ async fn seal(leader: &Leader, promotion: &Promotion) -> Result<(), Error> {
         let head = leader.observe(&link).await?;
         leader.reach(head.revision).await?;
         leases::copy(leader, &link, Scope::New).await?;
-        // etcd 3.4 would need a snapshot, for which writes must not wait.
-        if let Some(status) = link.auth_status().await? {
+        if !promotion.has_weak_alarm && let Some(status) = link.auth_status().await? {
             users::copy_if_changed(leader, &link, status).await?;
         }
         position.raft_term = head.raft_term;
@@ -257,7 +260,7 @@ async fn seal(leader: &Leader, promotion: &Promotion) -> Result<(), Error> {
     leader.propose(Change::Seal(Seal { token: promotion.token, revision })).await
 }
 
-/// Fails if the source says that the fence is gone. No answer is what a stopped source gives.
+/// Fails if the source says that the fence does not hold. No answer is what a stopped source gives.
 async fn check_fence(
     leader: &Leader,
     promotion: &Promotion,
@@ -267,17 +270,18 @@ async fn check_fence(
         *link = fence::connect(leader, promotion).await;
     }
     let Some(connected) = link else { return Ok(()) };
-    match fence::is_gone(connected, promotion).await {
-        Ok(true) => return refuse("someone else has lifted the source's fence"),
-        Ok(false) => {}
+    match fence::flaw(connected, promotion).await {
+        Ok(Some(flaw)) => return refuse(flaw),
+        Ok(None) => {}
         Err(_) => *link = None,
     }
     Ok(())
 }
 
-/// etcd's alarm lets changes of users through, so they are copied for as long as it answers.
+/// etcd's alarm lets changes of users through, so they are copied for as long as it answers, unless
+/// it lets anybody's through.
 async fn copy_late_users(leader: &Leader, promotion: &Promotion, link: Option<&Link>) {
-    if let Some(link) = link.filter(|_| promotion.is_etcd)
+    if let Some(link) = link.filter(|_| promotion.is_etcd && !promotion.has_weak_alarm)
         && let Ok(Some(status)) = link.auth_status().await
     {
         let _copying = leader.copying.lock().await;

@@ -1,9 +1,11 @@
 //! Promotion from the real etcd, which has to stop.
 
-use etcd_client::{AlarmAction, AlarmOptions, AlarmType};
+use etcd_client::{AlarmAction, AlarmOptions, AlarmType, Client, MemberAddOptions};
+use kijabi_proto::standby::PromoteRequest;
 use kijabi_proto::standby::promote_request::Step;
 use kijabi_standby::State;
 
+use crate::follow::standby_as_root;
 use crate::promote::{assert_continues, hold_leases, write_until_fenced};
 use crate::support::*;
 
@@ -85,11 +87,7 @@ async fn an_abort_disarms_the_alarm_even_of_an_etcd_that_had_stopped() {
 async fn another_alarm_refuses_a_promotion_and_a_disarmed_one_aborts_it() {
     let etcd = Etcd::single().await;
     let (mut new, mut operator) = (Cluster::standby(1, &etcd.url).await, client(&etcd.url).await);
-    let mut alarm = async |action, member| {
-        let mut options = AlarmOptions::new();
-        options.with_member(member);
-        operator.alarm(action, AlarmType::Corrupt, Some(options)).await.unwrap();
-    };
+    let mut alarm = async |action, member| alarm(&mut operator, action, AlarmType::Corrupt, member).await;
     alarm(AlarmAction::Activate, 7).await;
     assert!(new.step(Step::Prepare).await.unwrap_err().contains("has a CORRUPT alarm"));
     alarm(AlarmAction::Deactivate, 7).await;
@@ -98,5 +96,72 @@ async fn another_alarm_refuses_a_promotion_and_a_disarmed_one_aborts_it() {
     new.reaches(State::Following).await;
     drop(etcd);
     assert_eq!(new.commit(token, true).await, Err("the promotion has been aborted".into()));
+    new.stop().await;
+}
+
+async fn alarm(client: &mut Client, action: AlarmAction, kind: AlarmType, member: u64) {
+    let mut options = AlarmOptions::new();
+    options.with_member(member);
+    client.alarm(action, kind, Some(options)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
+async fn an_alarm_that_arrives_after_the_abort_is_lifted() {
+    let etcd = Etcd::single().await;
+    let (mut new, mut late) = (Cluster::standby(1, &etcd.url).await, client(&etcd.url).await);
+    let token = new.fence_source().await;
+    new.step(Step::Abort).await.unwrap();
+    new.restart().await;
+    alarm(&mut late, AlarmAction::Activate, AlarmType::Corrupt, token).await;
+    eventually("it takes writes", async || late.put("k", "v", None).await.ok()).await;
+    new.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
+async fn a_full_quota_ends_a_promotion_only_where_it_undoes_the_fence() {
+    let etcd = Etcd::single().await;
+    let (mut new, mut operator) = (Cluster::standby(1, &etcd.url).await, client(&etcd.url).await);
+    let token = new.fence_source().await;
+    alarm(&mut operator, AlarmAction::Activate, AlarmType::Nospace, 7).await;
+    let is_undone = operator.delete("k", None).await.is_ok();
+    assert_eq!(is_undone, etcd.is_before_3_6().await);
+    if is_undone {
+        new.reaches(State::Following).await;
+        assert!(new.step(Step::Prepare).await.unwrap_err().contains("NOSPACE"));
+    } else {
+        assert_eq!(new.fence_source().await, token);
+    }
+    new.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
+async fn a_fence_that_checks_no_rights_needs_a_stop_command() {
+    let etcd = Etcd::single().await;
+    let (is_weak, mut anybody) = (etcd.is_before_3_6().await, client(&etcd.url).await);
+    enable_auth(&mut anybody).await;
+    let mut new = standby_as_root(&etcd.url).await;
+    let refusal = new.step(Step::Prepare).await.err();
+    assert_eq!(refusal.is_some_and(|it| it.ends_with("give --stop-command")), is_weak);
+    let step = Step::Prepare.into();
+    let request = PromoteRequest { step, has_stop_command: true, ..Default::default() };
+    let token = new.send(request).await.unwrap().record.unwrap().promotion.unwrap().token;
+    assert_eq!(anybody.user_add("late", PASSWORD, None).await.is_ok(), is_weak);
+    drop(etcd);
+    eventually("it commits", async || new.commit(token, true).await.unwrap().is_empty().then_some(())).await;
+    assert!(log_in(new.url(0), "late", PASSWORD).await.is_none());
+    new.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
+async fn a_learner_is_not_waited_for() {
+    let etcd = Etcd::single().await;
+    let learner = Some(MemberAddOptions::new().with_is_learner());
+    client(&etcd.url).await.member_add([kijabi_test_ports::free_url()], learner).await.unwrap();
+    let mut new = Cluster::standby(1, &etcd.url).await;
+    assert_eq!(new.commit(new.fence_source().await, false).await, Ok(vec![etcd.url.clone()]));
     new.stop().await;
 }
