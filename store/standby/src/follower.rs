@@ -70,10 +70,10 @@ async fn lead(leader: &Leader, calls: &mut mpsc::Receiver<Call>) {
     tokio::join!(answering, follow::run(leader), promoter.tend());
 }
 
-/// A step runs to its end even if its client has gone.
+/// A step runs to its end even if its client has gone, but begins no promotion then.
 async fn answer(leader: &Leader, promoter: &Promoter<'_>, Call { request, reply }: Call) {
     let result = match request {
-        Some(request) => promoter.step(request).await,
+        Some(request) => promoter.step(request, || !reply.is_closed()).await,
         None => Ok(leader.progress()),
     };
     let _ = reply.send(result.map_err(|error| Status::failed_precondition(error.to_string())));

@@ -5,6 +5,7 @@
 
 use futures::future::join_all;
 use http::uri::PathAndQuery;
+use kijabi_base::clock;
 use kijabi_proto::TXNS_PATH;
 use kijabi_proto::command::{TxnsRequest, TxnsResponse};
 use kijabi_proto::etcdserverpb::Member;
@@ -17,7 +18,7 @@ use super::{fence, refuse};
 use crate::check::{is_before_3_6, resolve};
 use crate::error::Error;
 use crate::leader::Leader;
-use crate::source::{Link, Source};
+use crate::source::{self, DIAL_TIMEOUT, Link, Source};
 
 /// Returns a connection to a voter, and a promotion without its token.
 pub(super) async fn find(leader: &Leader) -> Result<(Link, Promotion), Error> {
@@ -61,19 +62,39 @@ pub(super) async fn find(leader: &Leader) -> Result<(Link, Promotion), Error> {
 }
 
 async fn connect(leader: &Leader) -> Result<Link, Error> {
-    let mut failures = Vec::new();
+    let (mut failures, mut is_lost) = (Vec::new(), true);
     for url in &leader.source.urls {
-        let connecting = async {
-            let link = leader.source.connect(url).await?;
-            leader.observe(&link).await.map(|_| link)
-        };
-        match connecting.await {
-            Ok(link) => return Ok(link),
-            Err(error @ Error::Diverged(_)) => return Err(error),
-            Err(error) => failures.push(error.to_string()),
+        match ask(leader, url).await {
+            (Ok(link), _) => return Ok(link),
+            (Err(error @ Error::Diverged(_)), _) => return Err(error),
+            (Err(error), answers) => {
+                failures.push(error.to_string());
+                is_lost &= !answers;
+            }
         }
     }
-    refuse(format!("{}. If the source is lost, use --force", failures.join("; ")))
+    let advice = if is_lost { ". If the source is lost, use --force" } else { "" };
+    refuse(format!("{}{advice}", failures.join("; ")))
+}
+
+/// Reads the source's position at an endpoint, and tells whether the source may be what answers
+/// there. One that turns the standby away may well serve others, or have a successor.
+pub(super) async fn ask(leader: &Leader, url: &str) -> (Result<Link, Error>, bool) {
+    let started = clock::now();
+    let asking = async {
+        let link = leader.source.connect(url).await?;
+        leader.observe(&link).await.map(|_| link)
+    };
+    let asked = asking.await;
+    let answers = match &asked {
+        // Another cluster or history.
+        Err(Error::Blocked(_) | Error::Diverged(_)) => false,
+        Err(Error::Source(source::Error::Failed(..))) => {
+            started.elapsed() < DIAL_TIMEOUT && probe(url).await == Port::Accepts
+        }
+        _ => true,
+    };
+    (asked, answers)
 }
 
 /// An earlier Kijabi expires leases in spite of an alarm. Its call for several transactions tells

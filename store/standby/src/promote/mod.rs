@@ -13,17 +13,20 @@ use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::promote_request::Step;
 use kijabi_proto::standby::promotion::Phase;
 use kijabi_proto::standby::{Progress, PromoteRequest, Promotion, Role, Seal};
+use tokio::sync::MutexGuard;
 
 use self::stopped::Witnesses;
 use crate::error::Error;
 use crate::follow::leases::{self, Scope};
 use crate::follow::{halt_if_diverged, users, verify};
 use crate::leader::{Leader, Task};
-use crate::source::{self, CALL_TIMEOUT, Link};
+use crate::source::Link;
 
 /// The source is fenced only when catching up takes less than this, because writes pause meanwhile.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 const ATTEMPTS_MAX: usize = 10;
+/// Between comparisons of hashes. Together they outlast the poll that repeats a compaction.
+const COMPARE_PAUSE: Duration = Duration::from_millis(300);
 /// How often a pending promotion's fence is checked, or an aborted one's is lifted.
 const TEND_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -43,7 +46,8 @@ impl<'a> Promoter<'a> {
         Self { leader, stepping: tokio::sync::Mutex::default(), witnesses: Witnesses::default() }
     }
 
-    pub(crate) async fn step(&self, request: PromoteRequest) -> Result<Progress, Error> {
+    /// `is_attended` tells whether the caller still waits.
+    pub(crate) async fn step(&self, request: PromoteRequest, is_attended: impl Fn() -> bool) -> Result<Progress, Error> {
         let (leader, _stepping) = (self.leader, self.stepping.lock().await);
         leader.replica.barrier().await?;
         let (record, mut running) = (leader.replica.record(), Vec::new());
@@ -66,34 +70,36 @@ impl<'a> Promoter<'a> {
                     record.halted
                 ));
             }
-            (_, Step::Prepare) => self.prepare(pending, request).await?,
+            (_, Step::Prepare) => self.prepare(pending, request, is_attended).await?,
             (_, Step::Commit) => running = self.commit(pending, request).await?,
         }
         Ok(Progress { running, ..leader.progress() })
     }
 
-    async fn prepare(&self, pending: Option<&Promotion>, request: PromoteRequest) -> Result<(), Error> {
+    async fn prepare(&self, pending: Option<&Promotion>, request: PromoteRequest, is_attended: impl Fn() -> bool) -> Result<(), Error> {
         let leader = self.leader;
         if leader.is_seeding() {
             return refuse("the standby is being seeded again");
         }
-        let _copying = leader.copying.lock().await;
-        let promotion = match pending {
+        let (promotion, _copying) = match pending {
             None => {
                 let rehearsed = rehearse(leader).await;
                 if let Err(error) = &rehearsed {
                     halt_if_diverged(leader, error).await;
                 }
-                let promotion =
-                    Promotion { token: rng::positive_i64().cast_unsigned(), ..rehearsed? };
+                let (found, copying) = rehearsed?;
+                let promotion = Promotion { token: rng::positive_i64().cast_unsigned(), ..found };
                 let has_auth = leader.replica.read(|it| it.auth().enabled());
                 if promotion.has_weak_alarm && has_auth && !request.has_stop_command {
                     return refuse("a fenced etcd before 3.6 lets anybody read and change its users until it stops: give --stop-command");
                 }
+                if !is_attended() {
+                    return refuse("the command has been interrupted");
+                }
                 leader.propose(Change::Prepare(promotion.clone())).await?;
-                promotion
+                (promotion, copying)
             }
-            Some(promotion) => promotion.clone(),
+            Some(promotion) => (promotion.clone(), leader.copying.lock().await),
         };
         let sealed = match promotion.phase() {
             Phase::Fencing => seal(leader, &promotion).await,
@@ -151,19 +157,15 @@ impl<'a> Promoter<'a> {
 
     async fn force(&self, revision: i64) -> Result<(), Error> {
         let leader = self.leader;
-        let serves = |url: &'a String| async move {
-            let asking = async { leader.observe(&leader.source.connect(url).await?).await };
-            let answer = tokio::time::timeout(CALL_TIMEOUT, asking).await;
-            matches!(answer, Ok(Ok(_) | Err(Error::Source(source::Error::Denied(_)))))
-                .then_some(url)
-        };
-        if leader.replica.record().halted.is_empty()
-            && let Some(url) =
-                join_all(leader.source.urls.iter().map(serves)).await.into_iter().flatten().next()
-        {
-            return refuse(format!(
-                "the source is not lost: {url} answers. Promote without --force, or stop it first"
-            ));
+        if leader.replica.record().halted.is_empty() {
+            let urls = &leader.source.urls;
+            let asked = join_all(urls.iter().map(|url| members::ask(leader, url))).await;
+            if let Some((url, (asked, _))) = urls.iter().zip(asked).find(|(_, it)| it.1) {
+                let how = asked.err().map(|error| format!(" ({error})")).unwrap_or_default();
+                return refuse(format!(
+                    "the source is not lost: {url} answers{how}. Promote without --force, or stop it first"
+                ));
+            }
         }
         // A standby that has stopped refuses it, and has no newer term to save.
         let _ = leader.propose(Change::Observed(leader.position())).await;
@@ -207,21 +209,25 @@ impl<'a> Promoter<'a> {
     }
 }
 
-/// Does everything that takes long while the source still takes writes.
-async fn rehearse(leader: &Leader) -> Result<Promotion, Error> {
+/// Does everything that takes long while the source still takes writes. Returns with the lock for
+/// copying.
+async fn rehearse(leader: &Leader) -> Result<(Promotion, MutexGuard<'_, ()>), Error> {
     let (link, promotion) = members::find(leader).await?;
     catch_up(leader, &link).await?;
+    // Only now, because catching up may take a new seed.
+    let copying = leader.copying.lock().await;
     let mut attempts = 1..ATTEMPTS_MAX;
     while !verify::verify(leader, &link, &mut Duration::default()).await? {
         if attempts.next().is_none() {
             return refuse("the source compacts too often for its hash to be compared");
         }
+        tokio::time::sleep(COMPARE_PAUSE).await;
     }
     leases::copy(leader, &link, Scope::All).await?;
     users::copy(leader, &link).await?;
     leases::copy(leader, &link, Scope::New).await?;
     catch_up(leader, &link).await?;
-    Ok(promotion)
+    Ok((promotion, copying))
 }
 
 async fn catch_up(leader: &Leader, link: &Link) -> Result<(), Error> {

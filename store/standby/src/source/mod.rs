@@ -15,7 +15,8 @@ use tonic::{Code, Status};
 pub(crate) use self::link::{ALL, Head, Link};
 pub(crate) use self::revisions::{Batch, Revisions, revision_of};
 
-const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The shortest of the timeouts.
+pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// For a call whose cost does not depend on the store's size.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 

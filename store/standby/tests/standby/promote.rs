@@ -170,6 +170,8 @@ async fn of_two_standbys_only_one_takes_over() {
     assert!(prepared.0.is_ok() != prepared.1.is_ok(), "{prepared:?}");
     // The other's abort has not lifted the fence.
     assert_refuses_writes(&old).await;
+    let other = if prepared.0.is_ok() { &b } else { &a };
+    assert!(other.step(Step::Force).await.unwrap_err().starts_with("the source is not lost"));
     tokio::join!(a.stop(), b.stop(), old.stop());
 }
 
@@ -187,7 +189,12 @@ async fn force_needs_a_lost_source_and_raises_the_revision() {
     assert!(watch.message().await.unwrap().unwrap().created());
     relay.cut();
     put(&mut writer, "lost", "v").await;
-    assert!(new.step(Step::Prepare).await.unwrap_err().ends_with("use --force"));
+    // The port takes connections and ends them, as after a failure of TLS.
+    assert!(!new.step(Step::Prepare).await.unwrap_err().contains("--force"));
+    assert!(new.step(Step::Force).await.unwrap_err().starts_with("the source is not lost"));
+    drop(relay);
+    let advice = async || new.step(Step::Prepare).await.err().filter(|it| it.ends_with("use --force"));
+    eventually("the port refuses", advice).await;
     assert_eq!(new.step(Step::Force).await.unwrap().revision, RAISED);
     assert_eq!(watch.message().await.unwrap().unwrap().compact_revision(), RAISED);
     let (_, keys) = dump(new.url(0)).await.unwrap();
@@ -199,4 +206,21 @@ async fn force_needs_a_lost_source_and_raises_the_revision() {
     assert_eq!(put(&mut client(new.url(0)).await, "next", "v").await, RAISED + 3);
     new.stop().await;
     old.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_promotion_waits_for_a_new_seed() {
+    let mut old = Cluster::primary(1).await;
+    let (mut writer, relay) = (client(old.url(0)).await, Relay::start(old.url(0)).await);
+    let mut new = Cluster::standby(1, &relay.url).await;
+    relay.cut();
+    new.reaches(State::Interrupted).await;
+    put(&mut writer, "k", "1").await;
+    let revision = put(&mut writer, "k", "2").await;
+    writer.compact(revision, None).await.unwrap();
+    relay.heal();
+    if let Err(refusal) = new.step(Step::Prepare).await {
+        assert_eq!(refusal, "the standby is being seeded again");
+    }
+    tokio::join!(new.stop(), old.stop());
 }

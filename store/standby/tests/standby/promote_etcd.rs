@@ -165,3 +165,18 @@ async fn a_learner_is_not_waited_for() {
     assert_eq!(new.commit(new.fence_source().await, false).await, Ok(vec![etcd.url.clone()]));
     new.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
+async fn an_interrupted_command_sets_no_fence() {
+    let etcd = Etcd::single().await;
+    let mut new = Cluster::standby(1, &etcd.url).await;
+    etcd.signal("STOP");
+    let patience = std::time::Duration::from_secs(1);
+    assert!(tokio::time::timeout(patience, new.step(Step::Prepare)).await.is_err());
+    new.leader().await;
+    etcd.signal("CONT");
+    // Steps run in order.
+    assert_eq!(new.step(Step::Abort).await.unwrap_err(), "no promotion is in progress");
+    new.stop().await;
+}
