@@ -85,7 +85,10 @@ async fn promote(leader: &mut Leader<'_>, stop_command: Option<&str>) -> anyhow:
     } else {
         ""
     };
-    say(format_args!("promoted at revision {}: no acknowledged write is lost{unless}", promotion.revision));
+    say(format_args!(
+        "promoted at revision {}: no acknowledged write is lost{unless}",
+        promotion.revision
+    ));
     Ok(())
 }
 

@@ -129,5 +129,6 @@ fn promote(record: &mut Record, change: &Change, revision: i64) -> Option<()> {
 fn take_over(record: &mut Record, promoted_by: u64) {
     let term_offset = record.source.unwrap_or_default().raft_term.saturating_add(TERM_MARGIN);
     let Record { cluster_id, lifted, watchable, .. } = *record;
-    *record = Record { cluster_id, term_offset, promoted_by, lifted, watchable, ..Record::default() };
+    *record =
+        Record { cluster_id, term_offset, promoted_by, lifted, watchable, ..Record::default() };
 }

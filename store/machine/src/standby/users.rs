@@ -3,8 +3,8 @@
 use kijabi_proto::standby::Part;
 
 use super::{REFUSED, seed};
-use crate::auth::rows::{ENABLED, REVISION, ROLES, USERS};
 use crate::auth::Auth;
+use crate::auth::rows::{ENABLED, REVISION, ROLES, USERS};
 use crate::error::Error;
 use crate::exchange::Taking;
 use crate::machine::Machine;

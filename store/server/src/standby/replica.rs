@@ -99,7 +99,11 @@ impl Replica {
 
     /// Hashes the keys up to `revision`; `None` if that is compacted or in the future. It includes
     /// the empty row of an etcd that was `restored` at that revision.
-    pub async fn hash(&self, revision: i64, restored: Option<i64>) -> Result<Option<Hash>, ReplicaError> {
+    pub async fn hash(
+        &self,
+        revision: i64,
+        restored: Option<i64>,
+    ) -> Result<Option<Hash>, ReplicaError> {
         let machine = self.0.serializable().shared();
         let hashing = move || {
             let state = machine.read().state();

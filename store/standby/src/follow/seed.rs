@@ -77,7 +77,11 @@ pub(super) async fn seed(leader: &Leader, link: &Link) -> Result<(), Error> {
 }
 
 /// Sends the snapshot's rows in parts, and returns what they tell of its revisions.
-fn read(download: &Download, replica: &Replica, parts: &mpsc::Sender<Part>) -> Result<Install, Error> {
+fn read(
+    download: &Download,
+    replica: &Replica,
+    parts: &mpsc::Sender<Part>,
+) -> Result<Install, Error> {
     let (mut importer, mut part, mut bytes) = (Taking::default(), Part::default(), 0);
     let send = |part| parts.blocking_send(part).map_err(|_| Error::Transient("cancelled".into()));
     let (copied, mut restored) = (replica.read(Machine::revision), 0);

@@ -29,7 +29,12 @@ pub(super) struct Gate {
 
 impl Gate {
     /// Returns when `revision`, which `link` has sent, may be copied.
-    pub(super) async fn pass(&mut self, leader: &Leader, link: &Link, revision: i64) -> Result<(), Error> {
+    pub(super) async fn pass(
+        &mut self,
+        leader: &Leader,
+        link: &Link,
+        revision: i64,
+    ) -> Result<(), Error> {
         let has_auth = || leader.replica.read(|it| it.auth().enabled());
         if revision <= self.open || has_auth() {
             return Ok(());

@@ -24,7 +24,9 @@ pub(super) async fn set(
 ) -> Result<(Link, Option<FenceResponse>), Error> {
     let (link, told) = change(leader, promotion, false).await?;
     // After this alarm is set: of two standbys, at least one sees the other's.
-    if promotion.is_etcd && let Some(flaw) = flaw(&link, promotion).await? {
+    if promotion.is_etcd
+        && let Some(flaw) = flaw(&link, promotion).await?
+    {
         return Err(Error::Blocked(flaw.into()));
     }
     Ok((link, told))
@@ -46,7 +48,10 @@ pub(crate) async fn lift_late(leader: &Leader, link: &Link) -> Result<(), Error>
 }
 
 /// Why the fence does not hold; for a promotion that has no token yet, why it would not.
-pub(super) async fn flaw(link: &Link, promotion: &Promotion) -> Result<Option<&'static str>, source::Error> {
+pub(super) async fn flaw(
+    link: &Link,
+    promotion: &Promotion,
+) -> Result<Option<&'static str>, source::Error> {
     const LIFTED: &str = "someone else has lifted the source's fence";
     let token = promotion.token;
     if !promotion.is_etcd {
@@ -61,7 +66,9 @@ pub(super) async fn flaw(link: &Link, promotion: &Promotion) -> Result<Option<&'
     } else if token != 0 && of(AlarmType::Corrupt).next().is_none() {
         Some(LIFTED)
     } else if promotion.has_weak_alarm && of(AlarmType::Nospace).next().is_some() {
-        Some("the source has a NOSPACE alarm, which undoes the fence of an etcd before 3.6: make room in it, and disarm that alarm")
+        Some(
+            "the source has a NOSPACE alarm, which undoes the fence of an etcd before 3.6: make room in it, and disarm that alarm",
+        )
     } else {
         None
     })

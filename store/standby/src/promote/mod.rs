@@ -47,7 +47,11 @@ impl<'a> Promoter<'a> {
     }
 
     /// `is_attended` tells whether the caller still waits.
-    pub(crate) async fn step(&self, request: PromoteRequest, is_attended: impl Fn() -> bool) -> Result<Progress, Error> {
+    pub(crate) async fn step(
+        &self,
+        request: PromoteRequest,
+        is_attended: impl Fn() -> bool,
+    ) -> Result<Progress, Error> {
         let (leader, _stepping) = (self.leader, self.stepping.lock().await);
         leader.replica.barrier().await?;
         let (record, mut running) = (leader.replica.record(), Vec::new());
@@ -76,7 +80,12 @@ impl<'a> Promoter<'a> {
         Ok(Progress { running, ..leader.progress() })
     }
 
-    async fn prepare(&self, pending: Option<&Promotion>, request: PromoteRequest, is_attended: impl Fn() -> bool) -> Result<(), Error> {
+    async fn prepare(
+        &self,
+        pending: Option<&Promotion>,
+        request: PromoteRequest,
+        is_attended: impl Fn() -> bool,
+    ) -> Result<(), Error> {
         let leader = self.leader;
         if leader.is_seeding() {
             return refuse("the standby is being seeded again");
@@ -91,7 +100,9 @@ impl<'a> Promoter<'a> {
                 let promotion = Promotion { token: rng::positive_i64().cast_unsigned(), ..found };
                 let has_auth = leader.replica.read(|it| it.auth().enabled());
                 if promotion.has_weak_alarm && has_auth && !request.has_stop_command {
-                    return refuse("a fenced etcd before 3.6 lets anybody read and change its users until it stops: give --stop-command");
+                    return refuse(
+                        "a fenced etcd before 3.6 lets anybody read and change its users until it stops: give --stop-command",
+                    );
                 }
                 if !is_attended() {
                     return refuse("the command has been interrupted");
@@ -256,7 +267,9 @@ async fn seal(leader: &Leader, promotion: &Promotion) -> Result<(), Error> {
         let head = leader.observe(&link).await?;
         leader.reach(head.revision).await?;
         leases::copy(leader, &link, Scope::New).await?;
-        if !promotion.has_weak_alarm && let Some(status) = link.auth_status().await? {
+        if !promotion.has_weak_alarm
+            && let Some(status) = link.auth_status().await?
+        {
             users::copy_if_changed(leader, &link, status).await?;
         }
         position.raft_term = head.raft_term;

@@ -100,7 +100,12 @@ impl Link {
 
     /// This member's revision, if it lets a client without a token read.
     pub(crate) async fn open_revision(&self) -> Result<Option<i64>, Error> {
-        let request = pb::RangeRequest { key: ALL, serializable: true, count_only: true, ..Default::default() };
+        let request = pb::RangeRequest {
+            key: ALL,
+            serializable: true,
+            count_only: true,
+            ..Default::default()
+        };
         match self.call(KvClient::new(self.connection.channel()).range(request)).await {
             Err(Error::Denied(_)) => Ok(None),
             response => response.map(|it| Some(it.header.unwrap_or_default().revision)),

@@ -318,8 +318,10 @@ async fn hides_what_follows_auth_enable(url: &str) {
     let mut standby = standby_as_root(url).await;
     enable_auth(&mut client(url).await).await;
     let revision = put(&mut log_in(url, "root", PASSWORD).await.unwrap(), "secret", "v").await;
-    eventually("it is copied", async || (standby.leader().await.1.revision == revision).then_some(()))
-        .await;
+    eventually("it is copied", async || {
+        (standby.leader().await.1.revision == revision).then_some(())
+    })
+    .await;
     assert_eq!(dump(standby.url(0)).await, None);
     standby.stop().await;
 }

@@ -193,7 +193,8 @@ async fn force_needs_a_lost_source_and_raises_the_revision() {
     assert!(!new.step(Step::Prepare).await.unwrap_err().contains("--force"));
     assert!(new.step(Step::Force).await.unwrap_err().starts_with("the source is not lost"));
     drop(relay);
-    let advice = async || new.step(Step::Prepare).await.err().filter(|it| it.ends_with("use --force"));
+    let advice =
+        async || new.step(Step::Prepare).await.err().filter(|it| it.ends_with("use --force"));
     eventually("the port refuses", advice).await;
     assert_eq!(new.step(Step::Force).await.unwrap().revision, RAISED);
     assert_eq!(watch.message().await.unwrap().unwrap().compact_revision(), RAISED);

@@ -87,7 +87,8 @@ async fn an_abort_disarms_the_alarm_even_of_an_etcd_that_had_stopped() {
 async fn another_alarm_refuses_a_promotion_and_a_disarmed_one_aborts_it() {
     let etcd = Etcd::single().await;
     let (mut new, mut operator) = (Cluster::standby(1, &etcd.url).await, client(&etcd.url).await);
-    let mut alarm = async |action, member| alarm(&mut operator, action, AlarmType::Corrupt, member).await;
+    let mut alarm =
+        async |action, member| alarm(&mut operator, action, AlarmType::Corrupt, member).await;
     alarm(AlarmAction::Activate, 7).await;
     assert!(new.step(Step::Prepare).await.unwrap_err().contains("has a CORRUPT alarm"));
     alarm(AlarmAction::Deactivate, 7).await;
@@ -150,7 +151,10 @@ async fn a_fence_that_checks_no_rights_needs_a_stop_command() {
     let token = new.send(request).await.unwrap().record.unwrap().promotion.unwrap().token;
     assert_eq!(anybody.user_add("late", PASSWORD, None).await.is_ok(), is_weak);
     drop(etcd);
-    eventually("it commits", async || new.commit(token, true).await.unwrap().is_empty().then_some(())).await;
+    eventually("it commits", async || {
+        new.commit(token, true).await.unwrap().is_empty().then_some(())
+    })
+    .await;
     assert!(log_in(new.url(0), "late", PASSWORD).await.is_none());
     new.stop().await;
 }

@@ -224,7 +224,8 @@ impl Cluster {
         token: u64,
         was_stopped: bool,
     ) -> Result<Vec<String>, String> {
-        let request = PromoteRequest { step: Step::Commit.into(), token, was_stopped, ..Default::default() };
+        let request =
+            PromoteRequest { step: Step::Commit.into(), token, was_stopped, ..Default::default() };
         Ok(self.send(request).await?.progress.unwrap().running)
     }
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use kijabi_proto::mvccpb::KeyValue;
 use kijabi_proto::standby::promote_request::Step;
-use kijabi_server::backup::{NewMember, Source};
+use kijabi_server::backup::{HashCheck, Import, NewMember};
 use kijabi_standby::State;
 use prost::Message as _;
 
@@ -201,7 +201,9 @@ async fn a_restored_kijabi_is_followed_only_by_a_later_standby() {
             bump_revision: 1000,
             mark_compacted,
         };
-        member.make(&Source::Database(source.dir.path().join("snapshot"))).unwrap();
+        let path = source.dir.path().join("snapshot");
+        let import = Import { path, wal_dir: None, check: HashCheck::Required };
+        member.make(&import.open().unwrap()).unwrap();
         source.start().await;
         let mut later = Cluster::standby(1, source.url(0)).await;
         put_many(source.url(0), 60).await;
