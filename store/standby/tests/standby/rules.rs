@@ -70,7 +70,8 @@ fn run(seed: u64, fault: Option<Fault>) -> Result<bool, &'static str> {
         parts: 1,
         revision: 1,
         cluster_id: 9,
-        source: None
+        source: None,
+        ..Install::default()
     })));
     let (mut rng, mut events, mut sent) = (StdRng::seed_from_u64(seed), Vec::new(), Vec::new());
     for token in 1..=STEPS as u64 {
