@@ -1,5 +1,7 @@
 //! Promotion from a Kijabi, and by force.
 
+use std::time::Duration;
+
 use etcd_client::{Client, PutOptions, WatchOptions};
 use kijabi_base::tasks;
 use kijabi_proto::standby::promote_request::Step;
@@ -180,6 +182,12 @@ async fn force_needs_a_lost_source_and_raises_the_revision() {
     let mut old = Cluster::primary(1).await;
     let (mut writer, relay) = (client(old.url(0)).await, Relay::start(old.url(0)).await);
     let short = writer.lease_grant(8, None).await.unwrap().id();
+    let (mut keeper, mut renewals) = writer.lease_keep_alive(short).await.unwrap();
+    let renewing = tasks::spawn("renewals", async move {
+        while keeper.keep_alive().await.is_ok() && matches!(renewals.message().await, Ok(Some(_))) {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    });
     let copied =
         writer.put("leased", "v", Some(PutOptions::new().with_lease(short))).await.unwrap();
     let mut new = Cluster::standby(1, &relay.url).await;
@@ -193,6 +201,7 @@ async fn force_needs_a_lost_source_and_raises_the_revision() {
     assert!(!new.step(Step::Prepare).await.unwrap_err().contains("--force"));
     assert!(new.step(Step::Force).await.unwrap_err().starts_with("the source is not lost"));
     drop(relay);
+    renewing.abort();
     let advice =
         async || new.step(Step::Prepare).await.err().filter(|it| it.ends_with("use --force"));
     eventually("the port refuses", advice).await;
