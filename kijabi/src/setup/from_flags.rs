@@ -8,7 +8,7 @@ use kijabi_common::ip::{Dual, OfFamily as _};
 use kijabi_network::Backend;
 use serde_json::{Value, json};
 
-use crate::backup::cluster as cluster_backup;
+use crate::backup::cluster::{self as cluster_backup, retention};
 use crate::cli::kube::{EMPTY_COUNTS, apiserver_args};
 use crate::cli::machine::{self as flags, Init, Machine};
 use crate::cluster::handover::{self, Handover};
@@ -286,6 +286,14 @@ pub(super) async fn edits(
             before = cluster_backup::setting::longest(read.await?, before);
         }
         complete_schedule(&machine, &mut plane, before.as_ref());
+        if let Some(new) = &mut plane.backup
+            && before.is_none_or(|it| it.folder != new.folder)
+            && !machine.given.iter().any(|it| it == "backup-keep")
+            && pid::is_up(&now.data)
+        {
+            let (data, given) = (&now.data, &*new);
+            new.keep = api::until_done(async || retention::for_untyped(data, given).await).await?;
+        }
     }
     (settings.cluster, settings.control_plane) = (cluster, Some(plane));
     let other = address.and_then(|given| given.iter().find(|it| own.iter().all(|own| own != *it)));

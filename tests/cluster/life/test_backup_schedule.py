@@ -60,6 +60,18 @@ def test_any_master_changes_the_one_schedule(cluster):
     assert started(second) == since
 
 
+def test_a_schedule_that_returns_without_a_number_has_its_old_one(cluster):
+    place = cluster.lan.directory / "place"
+    master = cluster.found(f"--backup-dir={place} --backup-every=1s --backup-keep=100")
+    cluster.load.stop()
+    eventually(lambda: len(files(place)) > 5)
+    kept = files(place)
+    master.run("kijabi backup unschedule")
+    eventually(lambda: not saved(master))
+    master.run(f"kijabi settings set --backup-dir {place} --backup-every 2s")
+    assert kept <= more(place) and saved(master)["keep"] == 100
+
+
 def test_every_master_makes_the_default_backups(cluster, master):
     _, second = grow(cluster, 2)
     second.file("backups").write_text("not a directory")

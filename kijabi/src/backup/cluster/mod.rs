@@ -14,6 +14,7 @@ pub(crate) mod original;
 mod readable;
 pub(crate) mod record;
 pub(crate) mod restore;
+pub(crate) mod retention;
 mod schedule;
 pub(crate) mod setting;
 pub(crate) mod shared;

@@ -197,7 +197,7 @@ impl BackupRunner {
         }
         super::save_as(&self.data, &file, &self.schedule.s3, Some(owner.clone())).await?;
         let all = self.made_by(&owner, usize::MAX).await?;
-        let is_default = self.schedule == default_schedule(&self.data);
+        let is_default = is_local(&self.schedule, &self.data);
         if !setting::is_undisputed(&self.data, &self.schedule, is_default).await.unwrap_or(false) {
             tracing::info!("old backups stay for now: the schedule may be changing");
             return Ok(file);

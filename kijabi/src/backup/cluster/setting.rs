@@ -11,7 +11,7 @@ use serde::Deserialize as _;
 use serde_json::json;
 
 use super::legacy::Published;
-use super::{every, record};
+use super::{every, record, retention};
 use crate::cluster::rollout::{Rollout, Slot};
 use crate::machine::applied::Applied;
 use crate::machine::settings::{Schedule, Settings};
@@ -88,6 +88,12 @@ pub(crate) async fn reconcile(
             // The machine that has pruned so far may be the last to be upgraded.
             cluster.keep = cluster.keep.max(record::retention(data).await?.unwrap_or(0));
         }
+    }
+    if let Some(new) = &mut cluster
+        && before.as_ref().is_none_or(|it| it.folder != new.folder)
+    {
+        // A machine that joins or was off could not ask for the number, and may have a default.
+        retention::raise(&slot.store, new).await?;
     }
     if cluster != before || is_recovered {
         put(&mut rollout.settings.values, cluster.as_ref());

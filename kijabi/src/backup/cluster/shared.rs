@@ -9,7 +9,7 @@ use kijabi_common::tasks::Shutdown;
 use kube::Client;
 
 use super::schedule::{default_schedule, is_local};
-use super::{BackupRunner, bucket, legacy, record, setting};
+use super::{BackupRunner, bucket, legacy, record, retention, setting};
 use crate::cluster::rollout::Slot;
 use crate::machine::applied::Applied;
 use crate::machine::settings::{Schedule, Settings};
@@ -98,7 +98,14 @@ impl Backups {
         // The merge needs the record that an earlier release has left.
         ensure!(Applied::load(&self.data).schedule.is_some(), "this machine's is not merged yet");
         let rollout = slot.read().await?.context("the store has no settings yet")?;
-        let schedule = or_default(setting::of(&rollout.settings.values)?, slot, &self.data).await?;
+        let given = setting::of(&rollout.settings.values)?;
+        if let Some(given) = &given
+            && let Err(error) = retention::note(&slot.store, given).await
+        {
+            // A store that is full needs its backups all the more.
+            tracing::debug!("cannot record how many backups are kept: {error:#}");
+        }
+        let schedule = or_default(given, slot, &self.data).await?;
         let lacks_files = schedule.as_ref().is_some_and(|it| !bucket::has_files(&it.s3));
         Ok(Duty { schedule, lacks_files })
     }
@@ -114,7 +121,9 @@ async fn or_default(
         return Ok(schedule);
     }
     let from = slot.store.get(LOCAL_KEY).await?.and_then(|it| serde_json::from_slice(&it).ok());
-    Ok(from.filter(|it: &i64| *it <= time::now().as_second()).map(|_| default_schedule(data)))
+    let mut default = default_schedule(data);
+    retention::raise(&slot.store, &mut default).await?;
+    Ok(from.filter(|it: &i64| *it <= time::now().as_second()).map(|_| default))
 }
 
 /// The schedule in force, if the store has a quorum.
