@@ -14,6 +14,7 @@ pub(crate) mod encryption;
 pub(crate) mod expiry;
 pub(crate) mod identity;
 pub(crate) mod ingress;
+pub(crate) mod key_files;
 pub(crate) mod layout;
 pub(crate) mod lease_identity;
 pub(crate) mod lock;

@@ -184,6 +184,13 @@ impl Cluster {
 }
 
 impl Settings {
+    /// The ports without which the machine does not start.
+    pub(crate) fn ports(&self) -> Vec<u16> {
+        let plane = self.control_plane.iter();
+        let plane = plane.flat_map(|it| [it.bind_port, it.store_client_port, it.store_peer_port]);
+        plane.chain([self.kubelet_port, self.local_api_port]).collect()
+    }
+
     /// Settings of a machine without a control plane.
     pub(crate) fn new(node_name: String, node_ip: IpAddr, cluster: Cluster) -> Self {
         Self {

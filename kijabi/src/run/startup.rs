@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use tracing::subscriber::{NoSubscriber, with_default};
 
 use super::validate;
@@ -15,7 +15,7 @@ use crate::machine::applied::Applied;
 use crate::machine::configuration::Configuration;
 use crate::machine::settings::Settings;
 use crate::machine::values::{self, File, Values};
-use crate::machine::{layout, pid, store_marker, table};
+use crate::machine::{key_files, layout, pid, store_marker, table};
 
 /// The choice between each file and its cached copy.
 pub(crate) struct Start {
@@ -90,6 +90,10 @@ pub(crate) fn check(data: &Path) -> anyhow::Result<Vec<anyhow::Error>> {
     let now = validate::changed(Configuration::load(data)?, &Values::new())?;
     let (settings, agent) = (&now.settings, data.join(layout::AGENT_DIR));
     settings.taints()?;
+    let ports = settings.ports();
+    for (index, port) in ports.iter().enumerate().filter(|it| *it.1 != 0) {
+        ensure!(!ports[..index].contains(port), "machine.yaml uses the port {port} twice");
+    }
     with_default(NoSubscriber::new(), || {
         kijabi_agent::node::settings::Settings::load_over(&now.components.kubelet, None, &agent)
     })?;
@@ -97,6 +101,7 @@ pub(crate) fn check(data: &Path) -> anyhow::Result<Vec<anyhow::Error>> {
         return store_marker::check_worker(data).map(|()| Vec::new());
     };
     store_marker::check(data)?;
+    key_files::check(data, settings)?;
     settings.cluster.service_ranges()?;
     grace_period(settings)?;
     if let Some(schedule) = &plane.backup {

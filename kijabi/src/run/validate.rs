@@ -1,6 +1,7 @@
 //! Checks a machine's settings with the components' own parsers, before anything is written.
 
 use std::net::Ipv4Addr;
+use std::path::Path;
 
 use anyhow::{Context as _, anyhow, ensure};
 
@@ -74,9 +75,8 @@ pub(super) fn api_server_starts(of: &Configuration) -> anyhow::Result<()> {
     };
     config.history.directory = None;
     if let Some(log) = &mut config.audit.log_path {
-        let nearest = log.ancestors().find(|it| it.exists());
         ensure!(
-            nearest.is_none_or(|it| it.is_dir() != (it == log)),
+            can_be_file(log),
             "--apiserver-arg audit-log-path: {} cannot be a file",
             log.display()
         );
@@ -89,4 +89,15 @@ pub(super) fn api_server_starts(of: &Configuration) -> anyhow::Result<()> {
         let words: Vec<_> = ["--apiserver-arg"].into_iter().chain(named.map(|it| &*it.0)).collect();
         anyhow!("{}: {why}", words.join(" "))
     })
+}
+
+/// Whether the file could be written, or else created with its directories. Leaves nothing behind.
+fn can_be_file(path: &Path) -> bool {
+    match path.ancestors().find(|it| it.exists()) {
+        Some(found) if found == path => {
+            !path.is_dir() && rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok()
+        }
+        Some(directory) => tempfile::tempfile_in(directory).is_ok(),
+        None => true,
+    }
 }

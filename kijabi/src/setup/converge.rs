@@ -268,7 +268,7 @@ async fn check(now: &Configuration, edits: &Values) -> anyhow::Result<()> {
 }
 
 fn check_ports(new: &Configuration, edits: &Values) -> anyhow::Result<()> {
-    let (own, mut all) = (&new.settings, super::init::plan(&new.data, &new.settings).ports);
+    let (own, mut all) = (&new.settings, new.settings.ports());
     let ingress = own.control_plane.iter().flat_map(|it| [it.ingress_ports.0, it.ingress_ports.1]);
     let mut named: Vec<_> = ingress.filter(|it| *it != 0).map(|it| ("ingress-ports", it)).collect();
     all.extend(named.iter().map(|it| it.1));

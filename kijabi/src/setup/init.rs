@@ -396,12 +396,10 @@ fn first_machine(
 
 /// The input of the preflight checks.
 pub(crate) fn plan<'a>(data: &'a Path, settings: &'a Settings) -> Plan<'a> {
-    let plane = settings.control_plane.iter();
-    let plane = plane.flat_map(|it| [it.bind_port, it.store_client_port, it.store_peer_port]);
     Plan {
         data,
         node_name: &settings.node_name,
-        ports: plane.chain([settings.kubelet_port, settings.local_api_port]).collect(),
+        ports: settings.ports(),
         own_runtime: settings.container_runtime_endpoint.is_none(),
         skew_error: None,
         node_prefixes: None,

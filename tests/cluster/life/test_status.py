@@ -49,6 +49,20 @@ def test_a_master_inherits_settings_and_reports_a_difference_and_a_failed_role(c
     assert "other" not in complains(cluster, first, "differ in --token-auth-file")
 
 
+def test_settings_that_would_end_the_next_start_are_reported(cluster, master):
+    file, policy = master.file("machine.yaml"), cluster.lan.directory / "policy"
+    policy.write_text(POLICY)
+    saved = yaml.safe_load(file.read_text())
+    audit = [f"--audit-policy-file={policy}", "--audit-log-path=/proc/no/audit.log"]
+    for edit, why in [
+        ({"local-api-port": 6443}, "the port 6443 twice"),
+        ({"control-plane": saved["control-plane"] | {"apiserver-args": audit}}, "cannot be a file"),
+    ]:
+        file.write_text(yaml.safe_dump(saved | edit))
+        complains(cluster, master, why)
+    file.write_text(yaml.safe_dump(saved))
+
+
 @long
 def test_each_closed_port_is_named_with_what_it_means_for_redundancy(cluster):
     first = cluster.found(f"--floating-address={FLOATING}")

@@ -44,7 +44,7 @@ use crate::cluster::key_sync;
 use crate::cluster::store::Client as StoreClient;
 use crate::machine::backup_location::{Location, SCHEME, Variables};
 use crate::machine::settings::Settings;
-use crate::machine::{components, layout, lock, sealed, table};
+use crate::machine::{components, key_files, layout, lock, sealed, table};
 use crate::process::say;
 
 pub(crate) use archive::{Description, describe, is_backup, verify};
@@ -113,7 +113,12 @@ async fn save_as(
     // First, so that it has nothing that the snapshot lacks.
     let _history = history::Dump::make(data, &data.join(SNAPSHOT)).await;
     let (snapshot, status) = save_store(data).await?;
-    if let Err(error) = key_sync::check(data, &settings).await {
+    let restorable = async {
+        key_sync::check(data, &settings).await?;
+        key_files::check(data, &settings)?;
+        readable::check_live(data, &settings).await
+    };
+    if let Err(error) = restorable.await {
         let _ = std::fs::remove_file(&snapshot);
         return Err(error);
     }

@@ -1,22 +1,68 @@
-//! Checks that the API server of this machine could decrypt every object of a staged store.
+//! Checks that this machine's files decrypt the objects of a store: before a restore, and for a backup.
 //!
 //! Unlike a drill, it starts no server, so it needs no network namespace and reaches KMS plugins.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
+use k8s_openapi::api::core::v1::Secret;
 use kijabi_apiserver::storage::Encryption;
+use kube::Api;
 
 use super::staging::staging;
 use crate::cluster::handover;
+use crate::cluster::rollout::Slot;
 use crate::machine::configuration::Configuration;
-use crate::machine::{encryption, layout};
+use crate::machine::settings::Settings;
+use crate::machine::{api, encryption, key_files, layout};
 use crate::process::say;
 
 /// The check's name for `--ignore-preflight-errors`.
 const CHECK: &str = "Decryption";
 const KEYS_NAMED_MAX: usize = 10;
+const SECRETS: &str = "/registry/secrets/";
+const SECRETS_END: &str = "/registry/secrets0";
+const PAGE_KEYS_MAX: i64 = 100;
+
+/// Fails if `pki/` has lost a key with which the running machine still reads its settings or Secrets.
+/// Tries one Secret for each key.
+pub(super) async fn check_live(data: &Path, settings: &Settings) -> anyhow::Result<()> {
+    let mut slot = Slot::open(data).await?;
+    ensure!(
+        slot.read().await?.is_some() || slot.revision == 0,
+        "pki/sa.key is no longer the cluster's; {}",
+        key_files::REMEDY
+    );
+    let file = encryption::own_file(&data.join(layout::PKI_DIR), settings);
+    let Some(file) = file.ok().filter(|it| it.exists()) else { return Ok(()) };
+    let keys = Encryption::read(&file).with_context(|| format!("{} is invalid", file.display()))?;
+    let (mut from, mut tried) = (Some(SECRETS.as_bytes().to_vec()), BTreeSet::new());
+    while let Some(first) = from {
+        let page = slot.store.range(first, SECRETS_END, PAGE_KEYS_MAX).await?;
+        from = page.kvs.last().filter(|_| page.more).map(|it| [&it.key[..], &[0]].concat());
+        for pair in &page.kvs {
+            let label = encryption::label_of(&pair.value).filter(|it| !it.starts_with("kms "));
+            let Some(label) = label.filter(|it| tried.insert(it.clone())) else { continue };
+            ensure!(
+                keys.can_read(&pair.key, &pair.value).await || is_lost(data, &pair.key).await?,
+                "pki/{} no longer has the key {label:?}, which Secrets need; {}",
+                encryption::FILE,
+                key_files::REMEDY
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Whether the API server cannot read a Secret either, as after a loss that a restore has accepted.
+async fn is_lost(data: &Path, key: &[u8]) -> anyhow::Result<bool> {
+    let place = String::from_utf8_lossy(&key[SECRETS.len()..]);
+    let (namespace, name) = place.split_once('/').unwrap_or_default();
+    let read = Api::<Secret>::namespaced(api::client(data).await?, namespace).get(name).await;
+    Ok(matches!(read, Err(kube::Error::Api(status)) if status.code == 500))
+}
 
 /// `managed` is the text that `pki/` will have, which applies unless an argument names another file.
 pub(super) async fn check(

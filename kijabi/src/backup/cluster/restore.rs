@@ -1,16 +1,20 @@
 //! Restores a backup on a new machine or in place. Nothing outside the staging directory changes
 //! until its objects are known to be readable.
 
-use std::collections::BTreeMap;
 use std::path::Path;
+
+use kijabi_apiserver::storage::Encryption;
+use kijabi_common::clock;
+use kijabi_pki::write_private;
 
 use super::{UNPACKED, history, original, readable, restore_in, staging};
 use crate::machine::configuration::Configuration;
+use crate::machine::key_files::{self, Files};
 use crate::machine::{encryption, layout, sealed};
 use crate::process::say;
 
-/// A backup's keys, by their names in the PKI directory.
-pub(crate) struct Keys(BTreeMap<String, Vec<u8>>);
+/// The keys that a machine has after a restore in place.
+pub(crate) struct Keys(Files);
 
 /// Restores the keys and stages the store of the backup `from`. Call [`super::commit_staged`] once
 /// the settings are saved. `ignored` are the names of checks.
@@ -25,7 +29,8 @@ pub(crate) async fn on_new_machine(
     let files = staging::staged(data, |it| restore_in(it, from, Some(&all.settings)))?;
     let finished = async {
         let managed = files.get(encryption::FILE).cloned();
-        readable::check(all, managed.or_else(|| own_file(&pki, encryption::FILE)), ignored).await?;
+        let managed = managed.or_else(|| key_files::read(&pki, encryption::FILE));
+        readable::check(all, managed, ignored).await?;
         history::restore(&staging::staging(data).join(UNPACKED), data)?;
         if !original::is_waived(ignored) {
             return sealed::write_files(&pki, &files);
@@ -47,37 +52,44 @@ pub(crate) async fn stage_in_place(
     ignored: &[String],
 ) -> anyhow::Result<Keys> {
     let data = &all.data;
-    let keys = Keys(staging::beside(data, |it| restore_in(it, from, Some(&all.settings)))?);
-    let managed = keys.encryption(&data.join(layout::PKI_DIR));
-    readable::check(all, managed, ignored).await.inspect_err(|_| staging::discard(data))?;
-    Ok(keys)
-}
-
-fn own_file(pki: &Path, name: &str) -> Option<Vec<u8>> {
-    std::fs::read(pki.join(name)).ok().filter(|it| !it.is_empty())
+    let saved = staging::beside(data, |it| restore_in(it, from, Some(&all.settings)))?;
+    let checked = async {
+        let keys = Keys::choose(&data.join(layout::PKI_DIR), &saved)?;
+        readable::check(all, keys.0.get(encryption::FILE).cloned(), ignored).await?;
+        anyhow::Ok(keys)
+    };
+    checked.await.inspect_err(|_| staging::discard(data))
 }
 
 impl Keys {
-    /// The machine's encryption configuration, with the keys that only the backup's has.
-    fn encryption(&self, pki: &Path) -> Option<Vec<u8>> {
-        let (own, saved) = (own_file(pki, encryption::FILE), self.0.get(encryption::FILE));
-        let both = own.as_ref().zip(saved);
-        let merged = both.and_then(|(own, saved)| encryption::with_keys_of(own, saved));
-        merged.or(own).or_else(|| saved.cloned())
+    /// The machine's own, which may be newer, and the `saved` ones for those that are lost or damaged.
+    fn choose(pki: &Path, saved: &Files) -> anyhow::Result<Self> {
+        let mut files = saved.clone();
+        for name in saved.keys().map(String::as_str).chain([encryption::FILE]) {
+            files.extend(key_files::read(pki, name).map(|own| (name.to_owned(), own)));
+        }
+        key_files::mend(&mut files, saved)?;
+        if let Some((own, saved)) = files.get_mut(encryption::FILE).zip(saved.get(encryption::FILE))
+        {
+            if Encryption::read(&pki.join(encryption::FILE)).is_err() {
+                own.clone_from(saved);
+            } else if let Some(both) = encryption::with_keys_of(own, saved) {
+                *own = both;
+            }
+        }
+        Ok(Self(files))
     }
 
-    /// Restores the keys and the history that the stopped machine has lost. Its own may be newer.
-    pub(crate) fn restore(mut self, data: &Path) -> anyhow::Result<()> {
+    /// Writes the keys, and the history that the stopped machine has lost. No key is destroyed.
+    pub(crate) fn restore(self, data: &Path) -> anyhow::Result<()> {
         let pki = data.join(layout::PKI_DIR);
         history::restore(&staging::staging(data).join(UNPACKED), data)?;
-        if let Some(merged) = self.encryption(&pki)
-            && own_file(&pki, encryption::FILE).is_some_and(|own| own != merged)
-        {
-            kijabi_pki::write_private(&pki.join(encryption::FILE), &merged)?;
-        }
-        for (name, text) in &mut self.0 {
-            if let Some(own) = own_file(&pki, name) {
-                *text = own;
+        for (name, text) in &self.0 {
+            if let Some(own) = key_files::read(&pki, name).filter(|own| own != text) {
+                let aside = format!("{name}.{}.old", clock::wall_ms() / 1_000);
+                write_private(&pki.join(&aside), &own)?;
+                write_private(&pki.join(name), text)?;
+                say(format_args!("[recover] pki/{name} is replaced, and kept as pki/{aside}"));
             }
         }
         sealed::write_files(&pki, &self.0)
