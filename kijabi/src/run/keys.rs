@@ -20,6 +20,7 @@ use kube::{Api, Client};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
+use super::turn;
 use crate::cluster::cluster_info::{self, CA_ANNOTATION, CA_KEY, CA_MAP};
 use crate::cluster::rotation::{Change, FAILED, Record, STAGE_ANNOTATION};
 use crate::cluster::{discovery, key_sync, rotation as record};
@@ -102,7 +103,7 @@ pub(super) async fn on_control_plane(
             if !record.turns.contains(name) {
                 return Ok(None);
             }
-            anyhow::Ok(Some((take_turn(&record, &pki, settings, api).await?, record.receipt())))
+            anyhow::Ok(Some((take_turn(&record, data, settings, api).await?, record.receipt())))
         };
         match taken.await {
             Ok(None) => Ok(Then::Stay),
@@ -131,11 +132,11 @@ fn is_finished(record: &Record, pki: &Path) -> bool {
 
 async fn take_turn(
     record: &Record,
-    pki: &Path,
+    data: &Path,
     settings: &Settings,
     api: &ApiServer,
 ) -> anyhow::Result<Then> {
-    let mut writes = Vec::new();
+    let (pki, mut writes) = (&data.join(layout::PKI_DIR), Vec::new());
     match &record.change {
         Change::Authorities(all) => {
             for one in all {
@@ -146,18 +147,21 @@ async fn take_turn(
             writes = key.writes(&encryption::own_file(pki, settings)?, record.stage)?;
         }
     }
+    let (restarts, reloaded) = match &record.change {
+        Change::Authorities(_) => (!writes.is_empty(), None),
+        Change::EncryptionKey(_) => (api.encryption().is_none(), api.encryption()),
+    };
+    // Before the writes, because files that are already there no longer ask for a restart.
+    let _turn =
+        if restarts { turn::take_if_possible(data, settings, "rotate").await? } else { None };
     for (path, text) in &writes {
         write_private(path, text.as_bytes())?;
         tracing::info!(file = %path.display(), stage = ?record.stage, "written for a rotation");
     }
-    match (&record.change, api.encryption()) {
-        (Change::Authorities(_), _) if writes.is_empty() => Ok(Then::Stay),
-        (Change::EncryptionKey(_), Some(encryption)) => {
-            encryption.reload().await.map_err(|why| anyhow!(why))?;
-            Ok(Then::Stay)
-        }
-        _ => Ok(Then::Restart),
+    if let Some(encryption) = reloaded {
+        encryption.reload().await.map_err(|why| anyhow!(why))?;
     }
+    Ok(if restarts { Then::Restart } else { Then::Stay })
 }
 
 /// Installs the cluster's CA bundle, and certificates from its first CA. The roles run with

@@ -28,6 +28,16 @@ def test_config_maps_add_no_ca(cluster, master):
     assert worker.file("node/ca.crt").read_text() == own
 
 
+def test_a_rotation_of_the_ca_waits_for_the_machines_turn(master):
+    before = master.file("pki/ca.crt").read_text()
+    # No turn begins while a change of the settings holds this lock.
+    rotate = "! kijabi certs rotate-ca --timeout 3s && cat $KIJABI_DATA/pki/ca.crt"
+    said = master.run(f"flock $KIJABI_DATA/settings.lock sh -c '{rotate}'")
+    assert said.count("BEGIN CERTIFICATE") == 1, said
+    master.run("kijabi certs rotate-ca")
+    assert master.file("pki/ca.crt").read_text() != before
+
+
 @long
 def test_a_worker_that_was_off_follows_a_rotation_and_does_not_go_back(cluster, master):
     cluster.join(worker := cluster.new_machine(), as_master=False)

@@ -6,6 +6,7 @@ use anyhow::{anyhow, ensure};
 use clap::ValueEnum as _;
 
 use crate::cli::upgrade::Upgrade;
+use crate::cluster::rollout::Slot;
 use crate::cluster::survey::Survey;
 use crate::cluster::voters::{self, Effect};
 use crate::machine::settings::Settings;
@@ -64,10 +65,25 @@ impl<'a> Gate<'a> {
             if let Some(next) = next.filter(|_| !self.ignored.is_empty()) {
                 check_quorum_without(self.data, next).await?;
             }
+            if next.is_some() && !self.ignored.contains(&Kind::Settings) {
+                check_no_turn(self.data).await?;
+            }
             Ok(status::lines(&waived))
         })
         .await
     }
+}
+
+/// A machine whose turn it is still looks healthy just before it restarts.
+async fn check_no_turn(data: &Path) -> anyhow::Result<()> {
+    let queue = Slot::open(data).await?.read().await?.unwrap_or_default().queue;
+    ensure!(
+        queue.is_empty(),
+        "a restart is under way on {}. If that is stuck: --ignore {}",
+        queue.join(", "),
+        Kind::Settings
+    );
+    Ok(())
 }
 
 /// Fails unless the store has a quorum, and can do without `machine` during its restart.
