@@ -223,18 +223,21 @@ impl Batch<'_> {
         let Some(last) = last.filter(|last| last.operation() == Operation::Updated) else {
             return Ok(None);
         };
-        // Edits have a second burst, which writes of the status cannot use up.
+        let both = last.author.as_ref().zip(*author);
         let are_status =
             [last.author.as_ref(), *author].map(|it| it.map(|it| it.subresource == "status"));
-        if are_status.contains(&Some(false)) && head.spent <= 2 * self.burst() {
-            return Ok(None);
-        }
-        record.author = if are_status == [Some(true); 2] {
+        let common = if are_status == [Some(true); 2] {
             Some(Author { subresource: "status".into(), ..Author::default() })
         } else {
-            let both = last.author.as_ref().zip(*author);
             both.and_then(|(earlier, later)| self.history.content.common_author(earlier, later))
         };
+        // Edits have a second burst, which writes of the status cannot use up. A third keeps authors
+        // apart, which one program's renewals cannot use up.
+        let bursts = if common.is_some() { 2 } else { 3 };
+        if are_status.contains(&Some(false)) && head.spent <= bursts * self.burst() {
+            return Ok(None);
+        }
+        record.author = common;
         let before = self.history.undo(id, latest, &last)?;
         record.revision_before = last.revision_before;
         record.missing_since = if last.missing_since == 0 { at.time } else { last.missing_since };

@@ -109,6 +109,7 @@ def test_scaling_is_automatic_unless_a_person_or_a_pipeline_asked(api):
     writers = [
         ("system:serviceaccount:keda:keda-operator", "keda/v2", True),
         ("system:serviceaccount:kube-system:deployer", "kubectl/v1.36", False),
+        ("system:serviceaccount:ci:deployer", "OpenAPI-Generator/31.0.0/python", False),
         ("alice", "k9s/v0.50", False),
         ("alice", "kube-controller-manager/v1.36", True),
         ("alice", "", True),

@@ -16,6 +16,8 @@ const CONTROLLERS: [&str; 8] = [
     "-signer",
     "-cleaner",
 ];
+/// Parts of the names of autoscalers' accounts or programs. Pipelines scale with service accounts too.
+const AUTOSCALERS: [&str; 3] = ["keda", "scaler", "hpa"];
 
 pub(super) fn is_automatic(author: &Author) -> bool {
     // A controller manager may run with a person's kubeconfig, as in a test cluster. Kubernetes' names
@@ -29,7 +31,10 @@ pub(super) fn is_automatic(author: &Author) -> bool {
     let Some(account) = name.strip_prefix("serviceaccount:") else {
         return COMPONENTS.iter().any(|start| name.starts_with(start));
     };
-    let is_autoscaler = author.subresource == "scale" && !author.client.starts_with("kubectl");
+    let names = [account, Origin::of(author).program];
+    let is_autoscaler = author.subresource == "scale"
+        && !author.client.starts_with("kubectl")
+        && AUTOSCALERS.iter().any(|part| names.iter().any(|it| it.contains(part)));
     is_autoscaler
         || account.starts_with("kube-system:kijabi-")
         || account.starts_with("kube-system:")

@@ -6,6 +6,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use kijabi_history::{Author, Found, History, ObjectId, Operation, Past, Position, Query};
+use serde_json::Value;
 
 use super::automatic::is_automatic;
 use super::change_filter::is_deletion;
@@ -22,8 +23,8 @@ pub(super) struct StateWrites<'a> {
     history: &'a History,
     /// Where the query begins.
     since: u64,
-    /// By user name: whether a pod ran under the account at its newest change.
-    has_pod: HashMap<String, bool>,
+    /// By user name and changed workload: whether a program ran under the account at its newest change.
+    has_pod: HashMap<(String, Option<ObjectId>), bool>,
     /// The user who created an object, if that is known.
     creators: HashMap<ObjectId, Option<String>>,
     updated: HashSet<ObjectId>,
@@ -71,8 +72,10 @@ impl<'a> StateWrites<'a> {
                 return false;
             }
         }
-        let has_pod = self.has_pod.entry(author.user.clone());
-        *has_pod.or_insert_with(|| had_pod(history, &id.namespace, account, at.time))
+        let workload = is_workload.then_some(id);
+        let has_pod = self.has_pod.entry((author.user.clone(), workload.cloned()));
+        let is_program = |pod: &Value| runs_program(pod, account, workload);
+        *has_pod.or_insert_with(|| had_pod(history, &id.namespace, at.time, is_program))
     }
 }
 
@@ -90,11 +93,29 @@ fn creator_of(history: &History, change: &Found) -> Option<String> {
     Some(newest(history, query, change.at.time + 1, &is_creation).ok()??.author?.user)
 }
 
-/// Whether a pod had the account just before `time`. A pipeline's account has none.
-fn had_pod(history: &History, namespace: &str, account: &str, time: u64) -> bool {
+/// Whether the pod may keep state under the account. One that has ended or belongs to a Job is a
+/// pipeline's step, and a changed `workload` is not the state of its own pods.
+fn runs_program(pod: &Value, account: &str, workload: Option<&ObjectId>) -> bool {
+    let is_excluded = |owner: &Value| {
+        let [kind, name] = ["kind", "name"].map(|it| owner[it].as_str().unwrap_or_default());
+        let (resource, name) = match kind {
+            "ReplicaSet" => ("deployments", name.rsplit_once('-').map_or(name, |it| it.0)),
+            "StatefulSet" => ("statefulsets", name),
+            "DaemonSet" => ("daemonsets", name),
+            _ => return kind == "Job",
+        };
+        workload.is_some_and(|it| it.resource == resource && it.name == name)
+    };
+    pod["spec"]["serviceAccountName"] == account
+        && !matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
+        && !pod["metadata"]["ownerReferences"].as_array().into_iter().flatten().any(is_excluded)
+}
+
+/// Whether such a pod existed just before `time`.
+fn had_pod(history: &History, namespace: &str, time: u64, holds: impl Fn(&Value) -> bool) -> bool {
     let mut found = false;
     let mut visit = |Past { id, state, .. }: Past| {
-        found = object_of(&id, &state).is_none_or(|it| it["spec"]["serviceAccountName"] == account);
+        found = object_of(&id, &state).is_none_or(|it| holds(&it));
         !found
     };
     history.visit_at(&[PODS, namespace], None, time.saturating_sub(1), &mut visit).is_err() || found
