@@ -4,10 +4,10 @@ import os
 
 import pytest
 
-from harness import eventually, pod
+from harness import container, eventually, pod
 from harness.commands import Shell, editor, follow, has, moment
 from harness.objects import named
-from harness.workloads import job
+from harness.workloads import job, workload
 
 from .scene import Scene
 from .test_undo_contract import owned, uid
@@ -80,6 +80,37 @@ def test_edits_of_pipelines_and_gitops_tools_go_back(hollow, sh):
     assert hollow.configmaps.get("pruned") and "paused" not in hollow.deployments.get("web")["spec"]
 
 
+def test_pods_that_keep_no_state_do_not_make_a_pipeline_a_program(hollow, sh):
+    tools = {it: account(hollow, sh, it, has_pod=False, agent="python/3") for it in ("ended", "step", "own")}
+    hollow.pods.create(pod("ended", serviceAccountName="ended", schedulerName="none"))
+    hollow.pods.patch("ended/status", {"status": {"phase": "Succeeded"}})
+    hollow.jobs.create(job("step", pod={"serviceAccountName": "step"}))
+    tools["own"].deployments.create(
+        workload("web", {"containers": [container()], "serviceAccountName": "own"})
+    )
+    eventually(lambda: len(hollow.pods.names()) == 3)
+    hollow.configmaps.create(named("settings"))
+    undo = rewind(hollow) + " --wait 0"
+    for name in ("ended", "step"):
+        tools[name].configmaps.patch("settings", {"data": {name: "bad"}})
+    tools["own"].deployments.patch("web", {"spec": {"paused": True}})
+    tools["ended"].deployments.patch("web/scale", {"spec": {"replicas": 7}})
+    assert "--include-state" not in sh(undo)
+    spec = hollow.deployments.get("web")["spec"]
+    assert "data" not in hollow.configmaps.get("settings") and "paused" not in spec and spec["replicas"] != 7
+
+
+def test_a_workload_that_is_left_as_a_programs_state_makes_the_undo_incomplete(hollow, sh):
+    agent = account(hollow, sh)
+    agent.deployments.create(workload("web", replicas=0))
+    undo = rewind(hollow) + " --wait 0"
+    agent.deployments.patch("web", {"spec": {"template": {"metadata": {"labels": {"a": "bad"}}}}})
+    has(sh.incomplete(undo), "deployment/web keeps a program's change")
+    agent.deployments.delete("web")
+    follow(sh, sh.incomplete(undo), "kijabi undo deployment/web")
+    assert "a" not in hollow.deployments.get("web")["spec"]["template"]["metadata"]["labels"]
+
+
 @pytest.mark.parametrize("accident", ["edited", "deleted", "created again", "namespace"])
 def test_an_accident_that_hits_a_lock_does_not_bring_the_old_leader_back(hollow, sh, accident):
     db = account(hollow, sh)
@@ -98,12 +129,48 @@ def test_an_accident_that_hits_a_lock_does_not_bring_the_old_leader_back(hollow,
     assert leader(hollow) == "db-1" and "labels" not in hollow.configmaps.get("lock")["metadata"]
 
 
-def test_a_lock_whose_renewals_were_merged_is_still_state(servers, tmp_path):
+@pytest.fixture
+def small(servers, tmp_path):
+    """A history in which an object's burst has 16 KiB, a shell for it, and a program's client."""
     api = servers.apiserver(f"--history-dir={servers.directory}/history", "--history-budget=1Mi")
     api = api.within("default")
-    sh = Shell(api.kubeconfig, tmp_path)
+    sh = Shell(api.kubeconfig, tmp_path, "default")
     api.get("/history")
-    db = account(api, sh)
+    return api, sh, account(api, sh)
+
+
+def renew(client, leader, count):
+    for _ in range(count):
+        client.configmaps.patch("lock", lock(leader) | {"data": {"a": os.urandom(500).hex()}})
+
+
+def test_an_edit_among_merged_renewals_keeps_its_author(small):
+    api, sh, db = small
+    db.configmaps.create(lock("db-0"))
+    renew(db, "db-0", 60)
+    undo = rewind(api)
+    sh("kubectl label cm/lock team=b")
+    renew(db, "db-1", 3)
+    sh(undo)
+    assert leader(api) == "db-1" and "labels" not in api.configmaps.get("lock")["metadata"]
+
+
+def test_a_lock_whose_authors_are_lost_keeps_its_last_state_and_is_incomplete(small):
+    api, sh, db = small
+    db.configmaps.create(lock("db-0"))
+    for _ in range(40):
+        renew(db, "db-0", 1)
+        renew(api, "db-0", 1)
+    undo = rewind(api)
+    renew(db, "db-1", 2)
+    has(sh.incomplete(undo), "configmap/lock keeps a change of an unknown author")
+    api.configmaps.delete("lock")
+    sh.incomplete(undo)
+    assert leader(api) == "db-1"
+
+
+def test_a_lock_whose_renewals_were_merged_is_still_state(small):
+    api, sh, db = small
     db.configmaps.create(lock("db-0"))
     for renewal in range(60):
         if renewal == 50:
@@ -130,3 +197,33 @@ def test_a_job_that_has_run_runs_again_only_by_name(hollow, sh, form):
     restarted = uid(hollow.jobs, "halfway")
     sh(undo)
     assert hollow.jobs.names() == ["halfway"] and uid(hollow.jobs, "halfway") == restarted
+
+
+def test_work_that_was_stopped_halfway_does_not_start_again(hollow, sh):
+    names, running = (
+        ("suspended", "deleted", "replaced"),
+        {"annotations": {"hollow.kijabi.io/outcome": "run"}},
+    )
+    for name in names:
+        hollow.jobs.create(job(name, suspend=name == "deleted"))
+    hollow.pods.create(pod("bare", metadata=running, restartPolicy="Never"))
+    hollow.pods.wait("bare", lambda it: it["status"]["phase"] == "Running")
+    undo = rewind(hollow) + " --wait 0"
+    hollow.jobs.patch("deleted", {"spec": {"suspend": False}})
+    for name in names:
+        hollow.jobs.wait(name, lambda it: it["status"].get("ready"))
+        hollow.jobs.patch(name, {"spec": {"suspend": True}})
+        hollow.jobs.wait(name, lambda it: not it["status"].get("ready") and not it["status"].get("active"))
+    sh("kubectl delete job/deleted job/replaced pod/bare")
+    hollow.jobs.create(job("replaced", container("true"), suspend=True))
+    text = has(
+        sh.incomplete(undo),
+        "job/suspended was suspended while it ran",
+        "job/deleted was deleted while it ran",
+        "job/replaced was replaced",
+        "pod/bare was deleted while it ran",
+    )
+    assert hollow.jobs.names() == ["replaced", "suspended"] and "bare" not in hollow.pods.names()
+    assert hollow.jobs.get("suspended")["spec"]["suspend"]
+    follow(sh, text, "kijabi undo job/suspended")
+    assert not hollow.jobs.get("suspended")["spec"]["suspend"]

@@ -144,6 +144,7 @@ impl Planner<'_> {
                 kept.push(("spec.replicas".to_owned(), false));
             }
         }
+        self.keep_suspended(target, current, &mut wanted)?;
         let fields = kept.iter().map(|it| &*it.0).collect::<Vec<_>>().join(", ");
         let note = format!("left as it was set since: {fields} of {target}");
         if kept.iter().any(|it| it.1) {

@@ -15,9 +15,25 @@ use crate::history_api::{Change, Filter, Operation};
 use crate::objects::meta;
 use crate::resources::Target;
 
-/// For an object that has state. An update that has lost its author is taken for one more renewal.
-fn is_own(change: &Change) -> bool {
-    change.state || change.operation == Operation::Updated && change.verb.is_empty()
+/// The kinds whose pod template is at this pointer.
+const WORKLOADS: [(&str, &str); 4] = [
+    ("deployments.apps", "/spec/template"),
+    ("statefulsets.apps", "/spec/template"),
+    ("daemonsets.apps", "/spec/template"),
+    ("cronjobs.batch", "/spec/jobTemplate"),
+];
+
+/// Such an update may be a program's, so it stays, or a person's, so the undo is incomplete.
+fn lacks_author(change: &Change) -> bool {
+    change.operation == Operation::Updated && change.verb.is_empty()
+}
+
+/// Whether the object counts as one that has state. Merged changes may hide it, except in a workload.
+fn shows_state(change: &Change) -> bool {
+    change.state
+        || lacks_author(change)
+            && change.missing_since.is_some()
+            && WORKLOADS.iter().all(|it| it.0 != change.resource)
 }
 
 impl<'a> Planner<'a> {
@@ -36,8 +52,35 @@ impl<'a> Planner<'a> {
         for change in &self.changes_in(namespace)?.changes {
             self.stateful.entry(change.key()).or_default().push(change);
         }
-        self.stateful.retain(|_, changes| changes.iter().any(|it| it.state));
+        self.stateful.retain(|_, changes| changes.iter().any(|it| shows_state(it)));
         Ok(())
+    }
+
+    /// Names an object that is left as `kept`. The undo is incomplete if that may hold a mistake: an
+    /// edit of an unknown author, or what a pipeline did to a workload.
+    fn spare(&mut self, target: &Target, kept: Option<&Value>) {
+        self.plan.spare(target);
+        let mut changes = self.stateful.get(&target.key()).into_iter().flatten();
+        let is_unknown = changes.any(|it| lacks_author(it));
+        let template = WORKLOADS.iter().find(|it| target.is(it.0)).map(|it| it.1);
+        if !is_unknown && template.is_none() {
+            return;
+        }
+        let then = self.state_at(target, self.time);
+        let is_same = match (&then, kept, template.filter(|_| !is_unknown)) {
+            (Ok(Some(then)), Some(kept), Some(part)) => then.pointer(part) == kept.pointer(part),
+            (Ok(Some(then)), Some(kept), None) => !desired::differs(kept, then),
+            (then, kept, _) => matches!((then, kept), (Ok(None), None)),
+        };
+        let what = if is_unknown { "a change of an unknown author" } else { "a program's change" };
+        let command = match then {
+            Ok(None) => format!("kubectl delete {}", target.arguments()),
+            _ => target.command_for(self.time),
+        };
+        let note = format!("{target} keeps {what}. If that is safe to take back: {command}");
+        if !is_same && !self.plan.unresolved.contains(&note) {
+            self.plan.unresolved(note);
+        }
     }
 
     /// The start of the object's last deletion since `self.time` and before `revision`.
@@ -66,6 +109,10 @@ impl<'a> Planner<'a> {
         object: &Value,
     ) -> anyhow::Result<bool> {
         if let Some((_, true)) = self.last_deletion(target)? {
+            // One that exists again is left to `keep_state`.
+            if self.view.is_missing(&target.path()) {
+                self.spare(target, None);
+            }
             self.plan.spare(target);
             self.discarded.insert(meta(object, "uid").into());
             return Ok(true);
@@ -90,7 +137,7 @@ impl<'a> Planner<'a> {
             None => None,
         };
         if last.is_some() {
-            self.plan.spare(target);
+            self.spare(target, last.as_ref());
         }
         Ok(last.unwrap_or(earlier))
     }
@@ -120,14 +167,16 @@ impl<'a> Planner<'a> {
             let object = self.without_others_edits(target, current)?;
             let earlier = Earlier { time: self.time, object, edited: None };
             self.restore_object(target, Some(current.clone()), &earlier)?;
+            self.spare(target, Some(&earlier.object));
+        } else {
+            self.spare(target, Some(current));
         }
-        self.plan.spare(target);
         Ok(true)
     }
 
     fn others_changes(&self, target: &Target) -> Vec<&'a Change> {
         let changes = self.stateful.get(&target.key()).into_iter().flatten();
-        changes.copied().filter(|it| !is_own(it)).collect()
+        changes.copied().filter(|it| !it.state && !lacks_author(it)).collect()
     }
 
     /// `latest` without the edits that are not the program's own. To create an object again counts as
