@@ -4,8 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Secret;
 use kijabi_apiserver::storage::Encryption;
@@ -25,18 +26,25 @@ const KEYS_NAMED_MAX: usize = 10;
 const SECRETS: &str = "/registry/secrets/";
 const SECRETS_END: &str = "/registry/secrets0";
 const PAGE_KEYS_MAX: i64 = 100;
+const LIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Fails if `pki/` has lost a key with which the running machine still reads its settings or Secrets.
-/// Tries one Secret for each key.
+/// A store that does not answer, as without a quorum, needs its backup all the more.
 pub(super) async fn check_live(data: &Path, settings: &Settings) -> anyhow::Result<()> {
+    match tokio::time::timeout(LIVE_TIMEOUT, lost_key(data, settings)).await {
+        Ok(Ok(Some(lost))) => bail!("{lost}; {}", key_files::REMEDY),
+        _ => Ok(()),
+    }
+}
+
+/// Tries the settings, and one Secret for each key.
+async fn lost_key(data: &Path, settings: &Settings) -> anyhow::Result<Option<String>> {
     let mut slot = Slot::open(data).await?;
-    ensure!(
-        slot.read().await?.is_some() || slot.revision == 0,
-        "pki/sa.key is no longer the cluster's; {}",
-        key_files::REMEDY
-    );
+    if slot.read().await?.is_none() && slot.revision != 0 {
+        return Ok(Some("pki/sa.key is no longer the cluster's".into()));
+    }
     let file = encryption::own_file(&data.join(layout::PKI_DIR), settings);
-    let Some(file) = file.ok().filter(|it| it.exists()) else { return Ok(()) };
+    let Some(file) = file.ok().filter(|it| it.exists()) else { return Ok(None) };
     let keys = Encryption::read(&file).with_context(|| format!("{} is invalid", file.display()))?;
     let (mut from, mut tried) = (Some(SECRETS.as_bytes().to_vec()), BTreeSet::new());
     while let Some(first) = from {
@@ -45,15 +53,15 @@ pub(super) async fn check_live(data: &Path, settings: &Settings) -> anyhow::Resu
         for pair in &page.kvs {
             let label = encryption::label_of(&pair.value).filter(|it| !it.starts_with("kms "));
             let Some(label) = label.filter(|it| tried.insert(it.clone())) else { continue };
-            ensure!(
-                keys.can_read(&pair.key, &pair.value).await || is_lost(data, &pair.key).await?,
-                "pki/{} no longer has the key {label:?}, which Secrets need; {}",
-                encryption::FILE,
-                key_files::REMEDY
-            );
+            if !keys.can_read(&pair.key, &pair.value).await && !is_lost(data, &pair.key).await? {
+                let file = encryption::FILE;
+                let lost =
+                    format!("pki/{file} no longer has the key {label:?}, which Secrets need");
+                return Ok(Some(lost));
+            }
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 /// Whether the API server cannot read a Secret either, as after a loss that a restore has accepted.
