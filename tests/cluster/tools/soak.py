@@ -90,23 +90,24 @@ def fill(api: Api) -> None:
     assert api.exec("a", "echo up") == api.run(mounting("b", {"data": "data"}, "echo up | tee /data/a"))
 
 
-def churn(admin: Api) -> None:
-    """Makes and deletes a namespace and a definition, both with new names."""
+def churn(admin: Api) -> str:
+    """Makes and deletes a namespace and a definition, both with a new name, which it returns."""
     try:
         fill(api := admin.new_namespace())
     finally:
         admin.clean_up()
     eventually(lambda: api.namespace not in admin.namespaces.names())
+    return str(api.namespace)
 
 
-def sample(api: Api, master: Machine) -> dict[str, int]:
+def sample(api: Api, master: Machine, deleted: list[str]) -> dict[str, int]:
     texts = [api.request("GET", it).text for it in ("/metrics", f"/api/v1/nodes/{master}/proxy/metrics")]
+    assert not [name for name in deleted for text in texts if name in text], "series outlive their objects"
     disk = master.attempt("du -sbx $KIJABI_DATA 2>/dev/null")[1]
     return {
         "live bytes": int(sum(map(Samples(texts[0]).sum, MEMORY))),
         "descriptors": len(list(Path(f"/proc/{master.pid()}/fd").iterdir())),
         "disk bytes": int(disk.split()[0]),
-        "lines of metrics": sum(it.count("\n") for it in texts),
     }
 
 
@@ -126,11 +127,12 @@ def is_level(samples: list[Sample]) -> bool:
 
 def age(cluster: Cluster, seconds: int) -> bool:
     samples: list[Sample] = []
+    deleted: list[str] = []
     failures, began = 0, time.monotonic()
     while (start := time.monotonic()) < began + seconds:
         try:
-            churn(cluster.client(cluster.masters[len(samples) % 3]))
-            samples.append({it.name: sample(cluster.client(it), it) for it in cluster.masters})
+            deleted.append(churn(cluster.client(cluster.masters[len(samples) % 3])))
+            samples.append({it.name: sample(cluster.client(it), it, deleted[:-3]) for it in cluster.masters})
             print(json.dumps({"seconds": round(start - began), **samples[-1]}), flush=True)
         except Exception as error:
             failures += 1
