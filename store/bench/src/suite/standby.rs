@@ -195,11 +195,18 @@ impl Run<'_> {
         }
         let copy = self.standby_of(&source).await?;
         let (memory, to) = (memory(&copy), Probe::new(copy.endpoints())?);
-        let mut promote = Command::new(&self.program);
-        promote
-            .args(["standby", "promote", "--endpoints"])
-            .args(copy.endpoints())
-            .kill_on_drop(true);
+        let standby = |verb: &str| {
+            let mut command = Command::new(&self.program);
+            command
+                .args(["standby", verb, "--endpoints"])
+                .args(copy.endpoints())
+                .kill_on_drop(true);
+            command
+        };
+        while !standby("status").output().await?.status.success() {
+            tokio::time::sleep(100 * POLL_INTERVAL).await;
+        }
+        let mut promote = standby("promote");
         promote.arg(format!(
             "--stop-command=kill -s KILL {}",
             source.pids().first().context("etcd has ended")?
