@@ -10,10 +10,11 @@ RATIO = r"(?P<ratio>\d+\.\d+)"
 RATES = rf"(?P<kijabi>\d+)\S* \| (?P<etcd>\d+)\S* \| {RATIO}"
 # Each label, and where the page has its figures. Only those of the current version belong here.
 ROWS = {
-    "Puts a second, 1,000 clients": rf"3 \| 1,000 clients: puts per second \| {RATES}",
-    "Puts a second, one client": rf"3 \| 1 client: puts per second \| {RATES}",
-    "Watch events a second, 1,000 watchers": rf"3 \| 1,000 watchers: events per second \| {RATES}",
-    "Gets a second, one client": rf"\| get, 1 client \| {RATIO}",
+    "Puts a second, 1,000 clients": rf"\| 1,000 clients: puts per second \| {RATES}",
+    "Puts a second, one client": rf"\| 1 client: puts per second \| {RATES}",
+    "Gets a second, 1,000 clients": rf"\| 1,000 clients: gets per second \| {RATES}",
+    "Gets a second, one client": rf"\| 1 client: gets per second \| {RATES}",
+    "Watch events a second, 1,000 watchers": rf"\| 1,000 watchers: events per second \| {RATES}",
     "Median load of Kijabi's generator": rf"median of \d+ loads has {RATIO}",
     "Median load of a clientv3 program": rf"clientv3 program had medians of {RATIO}",
 }
