@@ -175,12 +175,17 @@ fn configure(
     old: Option<&takeover::OldCluster>,
     backup: Option<&Path>,
 ) -> anyhow::Result<Configuration> {
-    let (machine, settings) = (&args.machine, first_machine(args, old, backup)?);
+    let (machine, mut settings) = (&args.machine, first_machine(args, old, backup)?);
     let saved = backup.map(|it| from_flags::of_backup(it, machine, &settings)).transpose()?;
     // The only control plane machine may have lost nothing but machine.yaml.
     let has_run = data.join(layout::ADMIN_KUBECONFIG).exists();
     let saved = saved.or_else(|| Applied::load(data).started_with.filter(|_| has_run));
-    let all = from_flags::for_new_machine(machine, data, settings, saved.unwrap_or_default())?;
+    let saved = saved.unwrap_or_default();
+    if let Some(plane) = &mut settings.control_plane {
+        let schedule = cluster_backup::setting::of(&saved)?;
+        from_flags::complete_schedule(machine, plane, schedule.as_ref());
+    }
+    let all = from_flags::for_new_machine(machine, data, settings, saved)?;
     let tuning = all.components.controllers.tuning(&all.settings.cluster.pod_network_cidr)?;
     let node_prefixes = backup.is_none().then_some(tuning.node_prefixes);
     preflight::check(

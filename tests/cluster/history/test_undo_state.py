@@ -59,6 +59,18 @@ def test_a_programs_state_stays_and_is_named_unless_it_is_asked_for(hollow, sh):
     eventually(lambda: hollow.pods.names() == ["db", "done"])
 
 
+def test_a_lock_stays_although_its_account_last_wrote_without_a_pod(hollow, sh):
+    db = account(hollow, sh)
+    db.configmaps.create(lock("db-0"))
+    undo = rewind(hollow)
+    db.configmaps.patch("lock", lock("db-1"))
+    hollow.pods.delete("db")
+    hollow.pods.wait_gone("db")
+    db.configmaps.create(named("hook"))
+    sh(f"{undo} --wait 0")
+    assert leader(hollow) == "db-1"
+
+
 def test_edits_of_pipelines_and_gitops_tools_go_back(hollow, sh):
     tools = {
         "script": account(hollow, sh, "script", has_pod=False, agent="OpenAPI-Generator/31.0.0/python"),

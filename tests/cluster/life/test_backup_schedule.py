@@ -70,6 +70,10 @@ def test_a_schedule_that_returns_without_a_number_has_its_old_one(cluster):
     eventually(lambda: not saved(master))
     master.run(f"kijabi settings set --backup-dir {place} --backup-every 2s")
     assert kept <= more(place) and saved(master)["keep"] == 100
+    master.stop()
+    master.file("machine.yaml").unlink()
+    master.run(master.setup_command(f"kijabi init --backup-dir {place} --backup-every 1s"))
+    assert kept <= more(place) and saved(master)["keep"] == 100
 
 
 def test_every_master_makes_the_default_backups(cluster, master):

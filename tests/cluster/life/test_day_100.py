@@ -136,7 +136,6 @@ def test_masters_renew_in_turns_and_down_tells_of_a_lost_quorum(cluster, master)
 
     assert "quorum" not in third.run("kijabi down")
     assert "no quorum now: 1 of 3" in second.run("kijabi down")
-    master.run(f"kijabi backup cluster {cluster.lan.directory}/without-quorum.tar")
 
     (clock := cluster.lan.directory / "clock").write_text("+0")
     variables = [it for it in shifted("") if it != "FAKETIME="]

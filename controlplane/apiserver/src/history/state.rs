@@ -23,7 +23,7 @@ pub(super) struct StateWrites<'a> {
     history: &'a History,
     /// Where the query begins.
     since: u64,
-    /// By user name and changed workload: whether a program ran under the account at its newest change.
+    /// By user name and changed workload: whether a program ran under the account at a later change.
     has_pod: HashMap<(String, Option<ObjectId>), bool>,
     /// The user who created an object, if that is known.
     creators: HashMap<ObjectId, Option<String>>,
@@ -73,9 +73,10 @@ impl<'a> StateWrites<'a> {
             }
         }
         let workload = is_workload.then_some(id);
-        let has_pod = self.has_pod.entry((author.user.clone(), workload.cloned()));
+        let has_pod = self.has_pod.entry((author.user.clone(), workload.cloned())).or_default();
         let is_program = |pod: &Value| runs_program(pod, account, workload);
-        *has_pod.or_insert_with(|| had_pod(history, &id.namespace, at.time, is_program))
+        *has_pod = *has_pod || had_pod(history, &id.namespace, at.time, is_program);
+        *has_pod
     }
 }
 

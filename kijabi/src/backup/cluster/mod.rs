@@ -112,11 +112,17 @@ async fn save_as(
     let plane = plane.context("run this on a control plane machine")?;
     // First, so that it has nothing that the snapshot lacks.
     let _history = history::Dump::make(data, &data.join(SNAPSHOT)).await;
+    let keys = sealed::read_files(&data.join(layout::PKI_DIR))?;
     let (snapshot, status) = save_store(data).await?;
     let restorable = async {
         key_sync::check(data, &settings).await?;
         key_files::check(data, &settings)?;
-        readable::check_live(data, &settings).await
+        readable::check_live(data, &settings).await?;
+        anyhow::ensure!(
+            keys == sealed::read_files(&data.join(layout::PKI_DIR))?,
+            "a rotation has changed the keys during the backup: try again"
+        );
+        Ok(())
     };
     if let Err(error) = restorable.await {
         let _ = std::fs::remove_file(&snapshot);
@@ -132,7 +138,7 @@ async fn save_as(
     };
     let (from, packed) = (data.to_owned(), file.clone());
     let written = tasks::blocking(move || {
-        let written = pack(&from, description, &snapshot, &packed);
+        let written = pack(&from, description, keys, &snapshot, &packed);
         let _ = std::fs::remove_file(&snapshot);
         written
     });
@@ -197,9 +203,14 @@ async fn save_store(data: &Path) -> anyhow::Result<(PathBuf, FileStatus)> {
     Ok((snapshot, saved.status))
 }
 
-fn pack(data: &Path, description: Description, snapshot: &Path, to: &Path) -> anyhow::Result<()> {
-    let files = sealed::read_files(&data.join(layout::PKI_DIR))?.into_iter();
-    let files = files.map(|(name, bytes)| (format!("pki/{name}"), bytes));
+fn pack(
+    data: &Path,
+    description: Description,
+    keys: key_files::Files,
+    snapshot: &Path,
+    to: &Path,
+) -> anyhow::Result<()> {
+    let files = keys.into_iter().map(|(name, bytes)| (format!("pki/{name}"), bytes));
     let settings = [components::FILE, components::SCHEDULER_FILE].into_iter().filter_map(|name| {
         let text = kijabi_common::config_text::read(data.join(name)).ok()?;
         (text.len() as u64 <= archive::TEXT_BYTES_MAX).then(|| (name.to_owned(), text.into_bytes()))

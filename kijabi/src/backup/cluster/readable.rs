@@ -29,7 +29,7 @@ const PAGE_KEYS_MAX: i64 = 100;
 const LIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Fails if `pki/` has lost a key with which the running machine still reads its settings or Secrets.
-/// A store that does not answer, as without a quorum, needs its backup all the more.
+/// A server that is too slow to tell needs its backup all the more.
 pub(super) async fn check_live(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     match tokio::time::timeout(LIVE_TIMEOUT, lost_key(data, settings)).await {
         Ok(Ok(Some(lost))) => bail!("{lost}; {}", key_files::REMEDY),

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::{Description, SNAPSHOT, history, original, pack};
 use crate::machine::settings::Settings;
-use crate::machine::{layout, lock};
+use crate::machine::{layout, lock, sealed};
 
 const NAME: &str = "given-up-%Y%m%dT%H%M%SZ.tar";
 
@@ -21,7 +21,8 @@ pub(crate) async fn save(data: &Path, settings: &Settings) -> anyhow::Result<Pat
     let folder = data.join("backups");
     std::fs::create_dir_all(&folder)?;
     let file = folder.join(kijabi_client::time::now().strftime(NAME).to_string());
-    let written = pack(data, description, &snapshot, &file);
+    let keys = sealed::read_files(&data.join(layout::PKI_DIR));
+    let written = keys.and_then(|keys| pack(data, description, keys, &snapshot, &file));
     let _ = std::fs::remove_file(&snapshot);
     written.map(|()| file)
 }
