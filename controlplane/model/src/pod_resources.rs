@@ -66,8 +66,11 @@ pub fn default_pod_level(spec: &mut Value) {
 type Amounts = BTreeMap<String, Quantity>;
 
 fn amounts(container: &Value, list: &str) -> Amounts {
-    container
-        .get_or_null("resources")
+    parsed(container.get_or_null("resources"), list)
+}
+
+fn parsed(owner: &Value, list: &str) -> Amounts {
+    owner
         .entries(list)
         .into_iter()
         .filter_map(|(name, value)| amount(value).map(|amount| (name.to_owned(), amount)))
@@ -112,8 +115,7 @@ pub fn held_spec(pod: &Value) -> Option<Value> {
             for list in ["requests", "limits"] {
                 let (asked, mut used) = (amounts(container, list), amounts(running, list));
                 if list == "requests" {
-                    let allocated = running.get_or_null("allocatedResources");
-                    raise(&mut used, &crate::quota::amounts(allocated));
+                    raise(&mut used, &parsed(running, "allocatedResources"));
                 }
                 for (name, used) in used.iter().filter(|it| asked.get(it.0) < Some(it.1)) {
                     let container = &mut held.get_or_insert_with(|| spec.clone())[containers][at];

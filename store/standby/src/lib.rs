@@ -6,6 +6,7 @@
 
 mod check;
 mod error;
+mod fence;
 mod follow;
 mod follower;
 mod leader;

@@ -107,8 +107,9 @@ fn runs_program(pod: &Value, account: &str, workload: Option<&ObjectId>) -> bool
         };
         workload.is_some_and(|it| it.resource == resource && it.name == name)
     };
+    let phase = pod["status"]["phase"].as_str().unwrap_or_default();
     pod["spec"]["serviceAccountName"] == account
-        && !matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
+        && !matches!(phase, "Succeeded" | "Failed")
         && !pod["metadata"]["ownerReferences"].as_array().into_iter().flatten().any(is_excluded)
 }
 

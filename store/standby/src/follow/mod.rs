@@ -21,8 +21,8 @@ use self::schedule::{Due, SEED_AGAIN, Schedule};
 use self::verify::compact;
 use crate::check;
 use crate::error::Error;
+use crate::fence;
 use crate::leader::{Leader, Task};
-use crate::promote::fence;
 use crate::source::{self, Link};
 
 const RECONNECT: Backoff = Backoff { min: Duration::from_millis(50), max: Duration::from_secs(2) };

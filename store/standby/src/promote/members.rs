@@ -13,10 +13,11 @@ use kijabi_proto::standby::Promotion;
 use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 
+use super::refuse;
 use super::stopped::{Port, probe};
-use super::{fence, refuse};
 use crate::check::{is_before_3_6, resolve};
 use crate::error::Error;
+use crate::fence;
 use crate::leader::Leader;
 use crate::source::{self, DIAL_TIMEOUT, Link, Source};
 

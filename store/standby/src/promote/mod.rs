@@ -1,7 +1,6 @@
 //! The steps of a promotion. Only an operator's call commits one; the leader by itself may only
 //! abort it and lift the fence, which is always safe.
 
-pub(crate) mod fence;
 mod members;
 mod stopped;
 
@@ -17,6 +16,7 @@ use tokio::sync::MutexGuard;
 
 use self::stopped::Witnesses;
 use crate::error::Error;
+use crate::fence;
 use crate::follow::leases::{self, Scope};
 use crate::follow::{halt_if_diverged, users, verify};
 use crate::leader::{Leader, Task};

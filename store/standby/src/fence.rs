@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Returns the member that has applied the fence, and what a Kijabi tells with it.
-pub(super) async fn set(
+pub(crate) async fn set(
     leader: &Leader,
     promotion: &Promotion,
 ) -> Result<(Link, Option<FenceResponse>), Error> {
@@ -32,7 +32,7 @@ pub(super) async fn set(
     Ok((link, told))
 }
 
-pub(super) async fn lift(leader: &Leader, promotion: &Promotion) -> Result<(), Error> {
+pub(crate) async fn lift(leader: &Leader, promotion: &Promotion) -> Result<(), Error> {
     change(leader, promotion, true).await.map(drop)
 }
 
@@ -48,7 +48,7 @@ pub(crate) async fn lift_late(leader: &Leader, link: &Link) -> Result<(), Error>
 }
 
 /// Why the fence does not hold; for a promotion that has no token yet, why it would not.
-pub(super) async fn flaw(
+pub(crate) async fn flaw(
     link: &Link,
     promotion: &Promotion,
 ) -> Result<Option<&'static str>, source::Error> {
@@ -75,7 +75,7 @@ pub(super) async fn flaw(
 }
 
 /// Connects to any member of the source.
-pub(super) async fn connect(leader: &Leader, promotion: &Promotion) -> Option<Link> {
+pub(crate) async fn connect(leader: &Leader, promotion: &Promotion) -> Option<Link> {
     for url in &promotion.running {
         if let Ok(link) = connect_to(leader, url).await {
             return Some(link);
