@@ -97,8 +97,9 @@ impl Members for Balancer {
     }
 }
 
+/// etcd 3.4.23 fails by itself: its progress notifications can lag behind its events.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd, haproxy"]
+#[ignore = "needs etcd 3.7, haproxy"]
 async fn a_history_through_a_move_is_linearizable() {
     let mut etcd = Etcd::single().await;
     let mut new = Cluster::standby(1, &etcd.url).await;
