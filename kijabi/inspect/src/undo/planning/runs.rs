@@ -53,9 +53,12 @@ impl<'a> Planner<'a> {
             return Ok(false);
         };
         let has_run = if is_job {
+            // The deletion of a namespace may count a pending pod as failed before the Job goes.
+            let is_settled = !self.plan.rewinds && !object["spec"].flag("suspend");
             self.had_started(object, self.time)
-                || self.had_started(last, shifted(time, -1))
-                || self.ran_earlier(target, object)?
+                || !is_settled
+                    && (self.had_started(last, shifted(time, -1))
+                        || self.ran_earlier(target, object)?)
         } else {
             has_started(object) || has_started(last)
         };
