@@ -27,8 +27,8 @@ use kube::core::{Request, Resource as _};
 use kube::runtime::watcher;
 use serde_json::Value;
 
-use self::status_queue::StatusQueue;
 pub use self::status_queue::StatusTurn;
+use self::status_queue::{Priority, StatusQueue};
 
 /// Pod status writes in flight for one node, and for all simulated nodes of a process. With one for
 /// each pod, a slow API server would get ever more of them, until all timed out.
@@ -137,6 +137,9 @@ pub trait ObjectSource: Send + Sync + 'static {
     async fn status_turn(&self, _ns: &str, _is_retry: bool) -> StatusTurn {
         StatusTurn::default()
     }
+    /// Waits before the start of a pod and before an Event. Simulated nodes share one process, in which
+    /// more such work would hold up the statuses and heartbeats of all.
+    async fn yield_to_statuses(&self, _ns: &str) {}
     /// Changes a pod's status (strategic merge patch); returns its new resourceVersion.
     async fn patch_pod_status(
         &self,
@@ -158,6 +161,7 @@ pub struct Kube {
     client: kube::Client,
     services: Arc<Cache<Service>>,
     status_writes: Arc<StatusQueue>,
+    is_shared: bool,
 }
 
 impl Kube {
@@ -174,7 +178,7 @@ impl Kube {
     ) -> Self {
         let status_writes =
             StatusQueue::new((nodes * STATUS_WRITES_MAX.0).min(STATUS_WRITES_MAX.1));
-        Self { client, services, status_writes }
+        Self { client, services, status_writes, is_shared: nodes > 1 }
     }
 }
 
@@ -287,7 +291,13 @@ impl ObjectSource for Kube {
     }
 
     async fn status_turn(&self, ns: &str, is_retry: bool) -> StatusTurn {
-        self.status_writes.turn(ns, is_retry).await
+        self.status_writes.turn(ns, if is_retry { Priority::Retry } else { Priority::Status }).await
+    }
+
+    async fn yield_to_statuses(&self, ns: &str) {
+        if self.is_shared {
+            self.status_writes.turn(ns, Priority::Spare).await;
+        }
     }
 
     async fn patch_pod_status(
@@ -319,6 +329,7 @@ impl ObjectSource for Kube {
 
     async fn create_event(&self, event: &Event) -> Result<(), ApiError> {
         let ns = event.metadata.namespace.clone().unwrap_or_default();
+        self.yield_to_statuses(&ns).await;
         let body = serde_json::to_vec(event).map_err(kube::Error::SerdeError)?;
         let request = Request::new(Event::url_path(&(), Some(&ns)))
             .create(&PostParams::default(), body)
@@ -331,6 +342,7 @@ impl ObjectSource for Kube {
     }
 
     async fn patch_event(&self, ns: &str, name: &str, patch: &Value) -> Result<(), ApiError> {
+        self.yield_to_statuses(ns).await;
         let events: Api<Event> = Api::namespaced(self.client.clone(), ns);
         events.patch(name, &PatchParams::default(), &Patch::Strategic(patch)).await?;
         Ok(())
@@ -342,6 +354,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Duration;
 
+    use futures::FutureExt as _;
     use kube::client::Body;
 
     use super::*;
@@ -366,6 +379,23 @@ mod tests {
             let writes = futures::future::join_all(writes);
             let _ = tokio::time::timeout(Duration::from_secs(15), writes).await;
             assert_eq!(received.load(Ordering::Relaxed), 2 * at_once);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_simulated_nodes_hold_back_events_while_statuses_wait() {
+        for (nodes, is_held) in [(1, false), (1_000, true)] {
+            let server = tower::service_fn(async |_: http::Request<Body>| {
+                http::Response::builder().body(Body::empty())
+            });
+            let api = Kube::for_nodes(nodes, kube::Client::new(server, ""), Cache::new(&[]));
+            let turns = (0..500).filter_map(|_| api.status_turn("a", false).now_or_never());
+            let (turns, mut event) = (turns.collect::<Vec<_>>(), Event::default());
+            event.metadata.namespace = Some("a".into());
+            let write = || tokio::time::timeout(Duration::from_secs(1), api.create_event(&event));
+            assert_eq!(write().await.is_err(), is_held);
+            drop(turns);
+            write().await.unwrap().unwrap();
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Decides which pod writes its status next.
 //!
-//! The namespace with the fewest writes in flight goes first, and retries go last. One namespace may
-//! use the whole limit. Its writes can hang in a webhook, so a namespace that has none in flight may
-//! exceed the limit by one, until there are twice as many in all.
+//! The namespace with the fewest writes in flight goes first. One namespace may use the whole limit.
+//! Its writes can hang in a webhook, so a namespace that has none in flight may exceed the limit by
+//! one, until there are twice as many in all.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,8 +10,17 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// A waiting pod's place in its namespace: whether it retries, and the number of its arrival.
-type Place = (bool, u64);
+/// What a turn is for, the most urgent first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Priority {
+    Status,
+    Retry,
+    /// Work that only waits for the statuses.
+    Spare,
+}
+
+/// A waiting pod's place in its namespace, with the number of its arrival.
+type Place = (Priority, u64);
 
 /// The pods that wait to write their status. Each has at most one entry.
 pub(super) struct StatusQueue {
@@ -44,12 +53,12 @@ impl StatusQueue {
     }
 
     /// May be cancelled.
-    pub(super) async fn turn(self: &Arc<Self>, namespace: &str, is_retry: bool) -> StatusTurn {
+    pub(super) async fn turn(self: &Arc<Self>, namespace: &str, priority: Priority) -> StatusTurn {
         let (namespace, (grant, granted)) = (Arc::<str>::from(namespace), oneshot::channel());
         let turn = {
             let mut state = self.state.lock();
             state.arrivals += 1;
-            let place = (is_retry, state.arrivals);
+            let place = (priority, state.arrivals);
             state.change(&namespace, |it| drop(it.waiting.insert(place, grant)));
             state.grant(self.limit);
             StatusTurn(Some((self.clone(), namespace, place)))
@@ -115,18 +124,19 @@ mod tests {
     use futures::FutureExt as _;
     use futures::future::BoxFuture;
 
+    use super::Priority::{Retry, Spare, Status};
     use super::*;
 
     fn take(queue: &Arc<StatusQueue>, namespace: &str) -> Option<StatusTurn> {
-        queue.turn(namespace, false).now_or_never()
+        queue.turn(namespace, Status).now_or_never()
     }
 
     fn wait<'a>(
         queue: &'a Arc<StatusQueue>,
         namespace: &'a str,
-        is_retry: bool,
+        priority: Priority,
     ) -> BoxFuture<'a, StatusTurn> {
-        let mut waiting = queue.turn(namespace, is_retry).boxed();
+        let mut waiting = queue.turn(namespace, priority).boxed();
         assert!((&mut waiting).now_or_never().is_none());
         waiting
     }
@@ -136,10 +146,10 @@ mod tests {
         let queue = StatusQueue::new(4);
         let mut hanging: Vec<_> = (0..60).filter_map(|_| take(&queue, "stuck")).collect();
         assert_eq!(hanging.len(), 4);
-        let mut more = wait(&queue, "stuck", false);
+        let mut more = wait(&queue, "stuck", Status);
         let first = take(&queue, "other").unwrap();
         // Even a retry goes before the namespace that has more in flight.
-        let second = wait(&queue, "other", true);
+        let second = wait(&queue, "other", Retry);
         hanging.truncate(2);
         let second = second.now_or_never().unwrap();
         assert!((&mut more).now_or_never().is_none());
@@ -155,11 +165,12 @@ mod tests {
     }
 
     #[test]
-    fn retries_go_last_and_the_others_in_order() {
+    fn turns_go_by_priority_and_then_in_order() {
         let queue = StatusQueue::new(1);
         let mut turn = take(&queue, "a").unwrap();
-        let [retry, first, second] = [true, false, false].map(|it| wait(&queue, "a", it));
-        for next in [first, second, retry] {
+        let [spare, retry, first, second] =
+            [Spare, Retry, Status, Status].map(|it| wait(&queue, "a", it));
+        for next in [first, second, retry, spare] {
             drop(turn);
             turn = next.now_or_never().unwrap();
         }
@@ -170,7 +181,7 @@ mod tests {
     fn a_pod_that_gives_up_leaves_nothing_behind() {
         let queue = StatusQueue::new(1);
         let turn = take(&queue, "a").unwrap();
-        let [waiting, granted, last] = [(); 3].map(|()| wait(&queue, "a", false));
+        let [waiting, granted, last] = [(); 3].map(|()| wait(&queue, "a", Status));
         drop(waiting);
         drop(turn);
         drop(granted);

@@ -325,6 +325,8 @@ impl Dispatch {
         let wakeup = Arc::new(Notify::new());
         let (shared, own_uid, poked) = (self.shared.clone(), uid.clone(), wakeup.clone());
         let work = async move {
+            let namespace = receiver.borrow().pod.metadata.namespace.clone();
+            shared.source.yield_to_statuses(&namespace.unwrap_or_default()).await;
             Box::pin(check_placement(&shared, receiver.clone())).await;
             run_worker(shared, own_uid, receiver, poked).await;
         };
