@@ -106,6 +106,12 @@ impl Claims {
     pub(crate) async fn record(&self, client: &kube::Client, class: &IngressClass) -> bool {
         let recorded = recorded(Some(class));
         let wanted = self.wanted(&recorded);
+        if let unrecorded @ 1.. = self.reordered.len() - wanted.len() {
+            tracing::warn!(
+                unrecorded,
+                "too many contested hosts: a restart may change their owners"
+            );
+        }
         if wanted == recorded {
             return true;
         }
