@@ -60,7 +60,8 @@ pub(crate) fn mend(files: &mut Files, saved: &Files) -> anyhow::Result<()> {
         let with_saved = |name: &str| {
             let mut mended = files.clone();
             mended.insert(name.to_owned(), saved.get(name)?.clone());
-            damage(&mended, pair).is_none().then_some(mended)
+            let is_current = || mended.get(public) == saved.get(public) || signs(&mended, pair);
+            (damage(&mended, pair).is_none() && is_current()).then_some(mended)
         };
         *files = pair.into_iter().find_map(with_saved).with_context(|| {
             format!(
@@ -94,6 +95,17 @@ fn damage(files: &Files, [key, public]: [&str; 2]) -> Option<String> {
     }
     // A start completes a file that is cut short, and trusts the key even if it is not among them.
     PublicKey::all_from_pem(&other).err().filter(|_| !own.starts_with(&*other))
+}
+
+/// Whether a CA's key is that of its first certificate. During a rotation, the old CA follows it.
+fn signs(files: &Files, pair @ [_, public]: [&str; 2]) -> bool {
+    let mut files = files.clone();
+    if let Some(bundle) = files.get_mut(public) {
+        let text = String::from_utf8_lossy(bundle).into_owned();
+        *bundle =
+            text.split_inclusive("-----END CERTIFICATE-----").take(1).collect::<String>().into();
+    }
+    damage(&files, pair).is_none()
 }
 
 /// Whether `sa.key` in `files` belongs to one of the keys in `public`.
@@ -133,5 +145,9 @@ mod tests {
         assert!(rotated == foreign);
         rotated.insert("ca.key".to_owned(), b"junk".to_vec());
         assert!(mend(&mut rotated, &saved).is_err());
+        rotated.get_mut("ca.crt").unwrap().extend(&saved["ca.crt"]);
+        assert!(mend(&mut rotated, &saved).is_err(), "the old CA's key ends no rotation");
+        mend(&mut rotated, &foreign).unwrap();
+        assert!(rotated["ca.key"] == foreign["ca.key"]);
     }
 }

@@ -31,10 +31,13 @@ const LIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Fails if `pki/` has lost a key with which the running machine still reads its settings or Secrets.
 /// A server that is too slow to tell needs its backup all the more.
 pub(super) async fn check_live(data: &Path, settings: &Settings) -> anyhow::Result<()> {
-    match tokio::time::timeout(LIVE_TIMEOUT, lost_key(data, settings)).await {
-        Ok(Ok(Some(lost))) => bail!("{lost}; {}", key_files::REMEDY),
-        _ => Ok(()),
+    let checked = tokio::time::timeout(LIVE_TIMEOUT, lost_key(data, settings)).await;
+    match checked.unwrap_or_else(|late| Err(late.into())) {
+        Ok(Some(lost)) => bail!("{lost}; {}", key_files::REMEDY),
+        Ok(None) => {}
+        Err(error) => tracing::warn!("the backup's keys are not checked: {error:#}"),
     }
+    Ok(())
 }
 
 /// Tries the settings, and one Secret for each key.

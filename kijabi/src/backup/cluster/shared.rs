@@ -98,14 +98,13 @@ impl Backups {
         // The merge needs the record that an earlier release has left.
         ensure!(Applied::load(&self.data).schedule.is_some(), "this machine's is not merged yet");
         let rollout = slot.read().await?.context("the store has no settings yet")?;
-        let given = setting::of(&rollout.settings.values)?;
-        if let Some(given) = &given
-            && let Err(error) = retention::note(&slot.store, given).await
+        let schedule = or_default(setting::of(&rollout.settings.values)?, slot, &self.data).await?;
+        if let Some(schedule) = &schedule
+            && let Err(error) = retention::note(&slot.store, schedule).await
         {
             // A store that is full needs its backups all the more.
             tracing::debug!("cannot record how many backups are kept: {error:#}");
         }
-        let schedule = or_default(given, slot, &self.data).await?;
         let lacks_files = schedule.as_ref().is_some_and(|it| !bucket::has_files(&it.s3));
         Ok(Duty { schedule, lacks_files })
     }
