@@ -66,6 +66,11 @@ impl Rollout {
     }
 }
 
+/// Whether a write has failed at the store's quota.
+pub(crate) fn is_full(error: &anyhow::Error) -> bool {
+    error.root_cause().to_string().contains("database space exceeded")
+}
+
 /// A handle on the rollout's key, through this machine's member.
 pub(crate) struct Slot {
     pub(crate) store: StoreClient,

@@ -11,7 +11,7 @@ use kijabi_common::clock;
 use tokio::time::sleep;
 
 use super::reconfigure;
-use crate::cluster::rollout::{Rollout, Slot, TURN_TIMEOUT};
+use crate::cluster::rollout::{Rollout, Slot, TURN_TIMEOUT, is_full};
 use crate::cluster::survey::{Member, Survey};
 use crate::cluster::voters::{self, Effect};
 use crate::machine::api::{CLUSTER_POLL, CLUSTER_TIMEOUT, VERIFY_TIMEOUT};
@@ -107,7 +107,7 @@ pub(crate) async fn when_idle<T>(
             act(&mut slot, rollout).await
         };
         match attempt.await {
-            Err(error) if error.root_cause().to_string().contains("database space exceeded") => {
+            Err(error) if is_full(&error) => {
                 bail!(
                     "the store is full, and cannot record a change: raise quota-backend-bytes under store-args in machine.yaml and restart, one machine at a time"
                 )

@@ -6,11 +6,16 @@ use anyhow::{anyhow, ensure};
 use clap::ValueEnum as _;
 
 use crate::cli::upgrade::Upgrade;
-use crate::cluster::rollout::Slot;
+use crate::cluster::rollout::{Rollout, Slot, is_full};
 use crate::cluster::survey::Survey;
 use crate::cluster::voters::{self, Effect};
+use crate::machine::api::VERIFY_TIMEOUT;
 use crate::machine::settings::Settings;
 use crate::operate::status::{self, Kind, Problem, Severity};
+
+/// Begins the name under which an upgrade has a turn. A machine would end one in its own name before
+/// it restarts.
+const TURN: &str = "the upgrade of ";
 
 pub(super) struct Gate<'a> {
     args: &'a Upgrade,
@@ -41,7 +46,8 @@ impl<'a> Gate<'a> {
             || (is_skipped && problem.severity < Severity::Critical)
     }
 
-    /// Waits until all problems are waived, and returns those. `next` is about to restart.
+    /// Waits until all problems are waived, and returns those. `next` is about to restart, and has
+    /// its turn until [`Self::end_turn`].
     pub(super) async fn pass(&self, next: Option<&str>) -> anyhow::Result<Vec<String>> {
         super::wait(self.args.timeout, async || {
             let all = status::problems(self.data).await?;
@@ -65,25 +71,51 @@ impl<'a> Gate<'a> {
             if let Some(next) = next.filter(|_| !self.ignored.is_empty()) {
                 check_quorum_without(self.data, next).await?;
             }
-            if next.is_some() && !self.ignored.contains(&Kind::Settings) {
-                check_no_turn(self.data).await?;
+            if let Some(next) = next.filter(|_| !self.ignored.contains(&Kind::Settings)) {
+                take_turn(self.data, next).await?;
             }
             Ok(status::lines(&waived))
         })
         .await
     }
+
+    /// If this fails, the machines end the turn after its timeout.
+    pub(super) async fn end_turn(&self) {
+        let _ = super::wait(VERIFY_TIMEOUT, async || {
+            let mut slot = Slot::open(self.data).await?;
+            match slot.read().await? {
+                Some(mut rollout) if is_own_turn(&rollout) => {
+                    rollout.queue.clear();
+                    slot.write(&mut rollout).await
+                }
+                _ => Ok(()),
+            }
+        })
+        .await;
+    }
 }
 
 /// A machine whose turn it is still looks healthy just before it restarts.
-async fn check_no_turn(data: &Path) -> anyhow::Result<()> {
-    let queue = Slot::open(data).await?.read().await?.unwrap_or_default().queue;
+async fn take_turn(data: &Path, machine: &str) -> anyhow::Result<()> {
+    let mut slot = Slot::open(data).await?;
+    let Some(mut rollout) = slot.read().await? else { return Ok(()) };
     ensure!(
-        queue.is_empty(),
+        rollout.queue.is_empty() || is_own_turn(&rollout),
         "a restart is under way on {}. If that is stuck: --ignore {}",
-        queue.join(", "),
+        rollout.queue.join(", "),
         Kind::Settings
     );
-    Ok(())
+    rollout.queue = vec![format!("{TURN}{machine}")];
+    match slot.write(&mut rollout).await {
+        // A full store gives no other machine a turn either.
+        Err(error) if is_full(&error) => Ok(()),
+        written => written,
+    }
+}
+
+/// It may be that of an interrupted command.
+fn is_own_turn(rollout: &Rollout) -> bool {
+    matches!(&rollout.queue[..], [only] if only.starts_with(TURN))
 }
 
 /// Fails unless the store has a quorum, and can do without `machine` during its restart.

@@ -213,7 +213,9 @@ async fn execute(
         };
         gate.pass(Some(name)).await.with_context(stopped)?;
         say(format_args!("[upgrade] {name} restarts ({} of {all})", done + 1));
-        let state = switch(step, args.timeout).await.with_context(stopped)?;
+        let switched = switch(step, args.timeout).await;
+        gate.end_turn().await;
+        let state = switched.with_context(stopped)?;
         // Each master has settings of its own, so the others have to show that their roles run.
         let is_canary = state.is_unproven && done + 1 < all && std::mem::take(&mut needs_canary);
         let duration = if is_canary { args.canary } else { Duration::ZERO };
