@@ -75,6 +75,11 @@ impl Machine {
             && self.auth.role_names().is_empty()
     }
 
+    /// The create revision and the version of a live key.
+    pub fn generation(&self, key: &[u8]) -> Option<(i64, i64)> {
+        self.mvcc.generation(key)
+    }
+
     /// Each lease with its granted TTL.
     pub fn lease_ttls(&self) -> impl Iterator<Item = pb::Lease> {
         self.leases.ttls().map(|(id, ttl)| pb::Lease { id: id.0, ttl })

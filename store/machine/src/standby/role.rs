@@ -120,7 +120,10 @@ fn promote(record: &mut Record, change: &Change, revision: i64) -> Option<()> {
             record.aborted = if promotion.is_etcd { *token } else { 0 };
             record.promotion = None;
         }
-        (Change::Force(raised), _) if is_seeded && *raised > revision => take_over(record, 0),
+        (Change::Force(raised), _) if is_seeded && *raised > revision => {
+            take_over(record, 0);
+            record.forced = *raised;
+        }
         _ => return None,
     }
     Some(())

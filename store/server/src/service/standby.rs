@@ -103,6 +103,7 @@ impl Standby for StandbyService {
             leases: machine.lease_ttls().collect(),
             auth_enabled: machine.auth().enabled(),
             auth_revision: machine.auth().revision(),
+            compacted: machine.compacted_revision(),
         }))
     }
 }

@@ -1,6 +1,7 @@
 //! Keeps the copy current: connects to a member of the source, and runs the copying tasks on that
 //! connection until it fails.
 
+mod history;
 pub(crate) mod leases;
 mod revisions;
 mod schedule;
@@ -11,6 +12,7 @@ pub(crate) mod verify;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use kijabi_base::backoff::Backoff;
 use kijabi_base::clock;
 use kijabi_machine::Machine;
@@ -35,6 +37,10 @@ const ETCD_BACKLOG_MAX: i64 = 50_000;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the position is saved for the next leader.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Set once a connection's source is known to continue the copy's history, as far as that can be told
+/// without a hash. Until then, its users, leases and compactions are not copied.
+type Checked = tokio::sync::SetOnce<()>;
 
 /// Follows while the store is no primary. Never returns.
 pub(crate) async fn run(leader: &Leader) {
@@ -92,25 +98,25 @@ async fn follow(
     check::version(url, &status)?;
     leader.check_cluster(url, status.header.unwrap_or_default().cluster_id)?;
     link.check_rights().await?;
-    let is_new = leader.replica.record().cluster_id == 0;
+    let (is_new, checked) = (leader.replica.record().cluster_id == 0, &Checked::new());
     if is_new {
-        seed(leader, link, seeding).await?;
+        seed(leader, link, seeding, checked).await?;
     }
-    poll(leader, link).await?;
+    poll(leader, link, checked).await?;
     let is_far_behind = !is_new && leader.source_revision() - leader.revision() > ETCD_BACKLOG_MAX;
     let copying = async {
         if is_far_behind && link.record().await?.is_none() {
-            seed(leader, link, seeding).await?;
+            seed(leader, link, seeding, checked).await?;
         }
         loop {
-            revisions::copy(leader, link).await?;
-            seed(leader, link, seeding).await?;
+            revisions::copy(leader, link, checked).await?;
+            seed(leader, link, seeding, checked).await?;
         }
     };
     tokio::select! {
         failure = copying => failure,
-        failure = keep_polling(leader, link) => failure,
-        failure = schedule.run(leader, link) => failure,
+        failure = keep_polling(leader, link, checked) => failure,
+        failure = checked.wait().then(|()| schedule.run(leader, link)) => failure,
     }
 }
 
@@ -128,26 +134,33 @@ async fn follow_successor(leader: &Leader, link: &Link) -> Result<(), Error> {
     leader.propose(Change::Begin(Begin { fence, cluster_id: successor.cluster_id })).await
 }
 
-async fn seed(leader: &Leader, link: &Link, due: &mut Due) -> Result<(), Error> {
+async fn seed(leader: &Leader, link: &Link, due: &mut Due, checked: &Checked) -> Result<(), Error> {
     due.wait().await;
     let (_copying, started) = (leader.copying.lock().await, clock::now());
     leader.set_seeding(true);
     let result = seed::seed(leader, link).await;
     leader.set_seeding(false);
     *due = Due::after(started.elapsed(), SEED_AGAIN);
-    result
+    result.map(|()| _ = checked.set(()))
 }
 
 /// Reads the source's position, and repeats its compaction.
-async fn poll(leader: &Leader, link: &Link) -> Result<(), Error> {
+async fn poll(leader: &Leader, link: &Link, checked: &Checked) -> Result<(), Error> {
     let polling = async {
         leader.observe(link).await?;
         fence::lift_late(leader, link).await?;
         let known = leader.replica.read(Machine::compacted_revision);
-        match link.compacted_above(known).await? {
-            Some(revision) => compact(leader, revision).await,
-            None => Ok(()),
+        let (compacted, last) =
+            (link.compacted_above(known).await?.unwrap_or(known), leader.revision());
+        // Neither a watch nor a new seed will bring anything to compare.
+        if compacted == last
+            || !checked.initialized()
+                && compacted < last
+                && !history::has_event(&leader.replica, last)?
+        {
+            let _ = checked.set(());
         }
+        if checked.initialized() { compact(leader, compacted).await } else { Ok(()) }
     };
     match polling.await {
         // The fence is this standby's own.
@@ -160,11 +173,15 @@ async fn poll(leader: &Leader, link: &Link) -> Result<(), Error> {
     }
 }
 
-async fn keep_polling(leader: &Leader, link: &Link) -> Result<Infallible, Error> {
+async fn keep_polling(
+    leader: &Leader,
+    link: &Link,
+    checked: &Checked,
+) -> Result<Infallible, Error> {
     let mut saved = clock::now();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let polled = poll(leader, link).await;
+        let polled = poll(leader, link, checked).await;
         // Seeding may outlast the connection or the token, and its end holds up all proposals.
         if leader.is_seeding() && !matches!(polled, Err(Error::Diverged(_))) {
             continue;

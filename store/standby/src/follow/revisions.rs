@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use kijabi_machine::state::Table;
-use kijabi_machine::{Machine, Row};
+use kijabi_machine::Machine;
 use kijabi_proto::mvccpb::event::EventType;
-use kijabi_proto::mvccpb::{Event, KeyValue};
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{self as pb, Part, Stage};
 use prost::Message as _;
 
 use super::users::Gate;
+use super::{Checked, history};
 use crate::check;
 use crate::error::Error;
 use crate::leader::{Leader, Task};
@@ -20,14 +19,14 @@ use crate::source::{self, Batch, Link, Revisions, revision_of};
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Copies until the source has compacted what comes next.
-pub(super) async fn copy(leader: &Leader, link: &Link) -> Result<(), Error> {
+pub(super) async fn copy(leader: &Leader, link: &Link, checked: &Checked) -> Result<(), Error> {
     let mut fragment = false;
     loop {
         // At the last revision, not after it. Earlier versions of etcd drop the deletions of the
         // compacted revision, so a watch that began there would miss them (etcd#18089).
         let resumed = leader.revision();
         let revisions = link.revisions(resumed, fragment).await?;
-        let Err(error) = propose_all(leader, link, revisions, resumed).await;
+        let Err(error) = propose_all(leader, link, revisions, resumed, checked).await;
         match error {
             Error::Source(source::Error::Compacted) => return Ok(()),
             Error::Source(source::Error::TooLarge) if !fragment => fragment = true,
@@ -54,6 +53,7 @@ async fn propose_all(
     link: &Link,
     mut revisions: Revisions,
     resumed: i64,
+    checked: &Checked,
 ) -> Result<std::convert::Infallible, Error> {
     let (mut parts, mut bytes, mut is_first) = (0, 0, true);
     let mut gate = Gate::default();
@@ -72,7 +72,8 @@ async fn propose_all(
             };
         let repeated = events.partition_point(|event| revision_of(event) == resumed);
         if std::mem::take(&mut is_first) {
-            check_repeated(leader, &events[..repeated])?;
+            history::check_repeated(&leader.replica, &events[..repeated])?;
+            let _ = checked.set(());
         }
         events.drain(..repeated);
         let Some(last) = events.last().map(revision_of) else { continue };
@@ -100,25 +101,4 @@ pub(super) fn check_room(leader: &Leader, bytes: u64) -> Result<(), Error> {
         return Err(Error::Blocked("the standby's disk is full".into()));
     }
     check::quota(leader.replica.config(), bytes)
-}
-
-/// Compares the first event of the revision at which the watch resumed with the copy.
-fn check_repeated(leader: &Leader, events: &[Event]) -> Result<(), Error> {
-    let Some(event @ Event { kv: Some(kv), .. }) = events.first() else { return Ok(()) };
-    let (state, compacted) = leader.replica.read(|it| (it.state(), it.compacted_revision()));
-    let is_deletion = event.r#type() == EventType::Delete;
-    let record = state.get(Table::Key, &Row::new(kv.mod_revision, 0, is_deletion).key());
-    let record = record.map_err(|error| Error::Transient(error.to_string()))?;
-    let expected = if is_deletion {
-        KeyValue { key: kv.key.clone(), ..KeyValue::default() }
-    } else {
-        kv.clone()
-    };
-    if compacted >= kv.mod_revision || record.is_some_and(|it| it == expected.encode_to_vec()) {
-        return Ok(());
-    }
-    let revision = kv.mod_revision;
-    Err(Error::Diverged(format!(
-        "the source was restored: its revision {revision} is not the copy's"
-    )))
 }

@@ -8,8 +8,7 @@ use bytes::Bytes;
 use kijabi_base::limits::{BATCH_BYTES_MAX, SNAPSHOT_DISK_RESERVE_BYTES};
 use kijabi_base::tasks;
 use kijabi_machine::exchange::{Bucket, Taking};
-use kijabi_machine::state::{StateBatch, Table};
-use kijabi_machine::{Machine, Row};
+use kijabi_machine::state::StateBatch;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{self as pb, Install, Part, Position, Stage};
 use kijabi_server::backup::SnapshotFile;
@@ -17,6 +16,7 @@ use kijabi_server::standby::Replica;
 use prost::Message as _;
 use tokio::sync::mpsc;
 
+use super::history::{self, SnapshotCheck};
 use super::revisions::check_room;
 use crate::check;
 use crate::error::Error;
@@ -37,6 +37,7 @@ pub(super) struct Download {
 }
 
 pub(super) async fn seed(leader: &Leader, link: &Link) -> Result<(), Error> {
+    history::check_unforced(&leader.replica, link).await?;
     let head = leader.observe(link).await?;
     let status = link.status().await?;
     let bytes = status.db_size_in_use.unsigned_abs();
@@ -84,18 +85,13 @@ fn read(
 ) -> Result<Install, Error> {
     let (mut importer, mut part, mut bytes) = (Taking::default(), Part::default(), 0);
     let send = |part| parts.blocking_send(part).map_err(|_| Error::Transient("cancelled".into()));
-    let (copied, mut restored) = (replica.read(Machine::revision), 0);
+    let mut history = SnapshotCheck::new(replica);
     for bucket in [Bucket::Key, Bucket::Meta, Bucket::Lease].into_iter().chain(AUTH_BUCKETS) {
         download.scan(bucket, |row| {
             let imported = importer.row(bucket, &row.key, &row.value, &mut StateBatch::default());
             imported.map_err(|error| Error::Blocked(format!("the source's snapshot: {error}")))?;
-            match Row::parse(&row.key).filter(|_| bucket == Bucket::Key) {
-                Some(Row { main, .. }) if row.value.is_empty() => {
-                    check_restore(replica, main)?;
-                    restored = main;
-                }
-                Some(Row { main, .. }) if main <= copied => check_history(replica, main, &row)?,
-                _ => {}
+            if bucket == Bucket::Key {
+                history.row(&row)?;
             }
             bytes += row.encoded_len();
             part.rows.push(row);
@@ -106,31 +102,10 @@ fn read(
             Ok(())
         })?;
     }
+    let restored = history.finish()?;
     send(part)?;
     let watchable = importer.compacted().map_or(0, |revision| revision.saturating_add(1));
     Ok(Install { revision: importer.revision(), restored, watchable, ..Install::default() })
-}
-
-/// Checks that the restore which left an empty row at `revision` came before the copy was made.
-fn check_restore(replica: &Replica, revision: i64) -> Result<(), Error> {
-    let record = replica.record();
-    if record.cluster_id == 0 || revision <= record.restored {
-        return Ok(());
-    }
-    Err(Error::Diverged(format!("the source was restored, and raised to revision {revision}")))
-}
-
-/// Checks that a row of the copied revision `main` is the copy's own, unless that has compacted it.
-fn check_history(replica: &Replica, main: i64, row: &pb::Row) -> Result<(), Error> {
-    let own = replica.read(Machine::state).get(Table::Key, &row.key);
-    let is_own = match own.map_err(|error| Error::Transient(error.to_string()))? {
-        Some(own) => own == row.value,
-        None => main <= replica.read(Machine::compacted_revision),
-    };
-    if is_own {
-        return Ok(());
-    }
-    Err(Error::Diverged(format!("the source was restored: its revision {main} is not the copy's")))
 }
 
 // === impl Download ===

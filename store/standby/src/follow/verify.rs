@@ -25,7 +25,7 @@ enum Comparison {
 }
 
 /// Repeats the source's compaction, unless the copy has done so or has not got that far.
-pub(super) async fn compact(leader: &Leader, revision: i64) -> Result<(), Error> {
+pub(crate) async fn compact(leader: &Leader, revision: i64) -> Result<(), Error> {
     if !leader.replica.read(|it| (it.compacted_revision() + 1..=it.revision()).contains(&revision))
     {
         return Ok(());
@@ -78,6 +78,10 @@ async fn compare(
     let theirs = link.hash(requested).await?;
     *hashing += started.elapsed();
     let revision = theirs.hash_revision;
+    // The copy may need a new seed, which waits for this comparison.
+    if theirs.compact_revision > leader.revision() {
+        return Ok(Comparison::Void);
+    }
     leader.reach(revision).await?;
     compact(leader, theirs.compact_revision).await?;
     let restored = Some(leader.replica.record().restored).filter(|it| *it > 0);

@@ -4,6 +4,7 @@
 mod members;
 mod stopped;
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -35,6 +36,8 @@ pub(crate) struct Promoter<'a> {
     /// Steps run one at a time.
     stepping: tokio::sync::Mutex<()>,
     witnesses: Witnesses,
+    /// The token of the last fence that this leader has seen to hold.
+    seen_fence: AtomicU64,
 }
 
 fn refuse<T>(reason: impl Into<String>) -> Result<T, Error> {
@@ -43,7 +46,8 @@ fn refuse<T>(reason: impl Into<String>) -> Result<T, Error> {
 
 impl<'a> Promoter<'a> {
     pub(crate) fn new(leader: &'a Leader) -> Self {
-        Self { leader, stepping: tokio::sync::Mutex::default(), witnesses: Witnesses::default() }
+        let (stepping, witnesses, seen_fence) = Default::default();
+        Self { leader, stepping, witnesses, seen_fence }
     }
 
     /// `is_attended` tells whether the caller still waits.
@@ -90,37 +94,60 @@ impl<'a> Promoter<'a> {
         if leader.is_seeding() {
             return refuse("the standby is being seeded again");
         }
-        let (promotion, _copying) = match pending {
-            None => {
-                let rehearsed = rehearse(leader).await;
-                if let Err(error) = &rehearsed {
-                    halt_if_diverged(leader, error).await;
+        if let Some(promotion) = pending {
+            match promotion.phase() {
+                // The source may have gone on since, so it is compared again.
+                Phase::Fencing => self.abort(promotion).await?,
+                Phase::Sealed => {
+                    return match self.check_fence(promotion, &mut None).await {
+                        Ok(()) => Ok(()),
+                        Err(error) => self.abort_for(promotion, error).await,
+                    };
                 }
-                let (found, copying) = rehearsed?;
-                let promotion = Promotion { token: rng::positive_i64().cast_unsigned(), ..found };
-                let has_auth = leader.replica.read(|it| it.auth().enabled());
-                if promotion.has_weak_alarm && has_auth && !request.has_stop_command {
-                    return refuse(
-                        "a fenced etcd before 3.6 lets anybody read and change its users until it stops: give --stop-command",
-                    );
+                Phase::Aborting => {
+                    return refuse("the last promotion's fence has not been lifted yet");
                 }
-                if !is_attended() {
-                    return refuse("the command has been interrupted");
-                }
-                leader.propose(Change::Prepare(promotion.clone())).await?;
-                (promotion, copying)
             }
-            Some(promotion) => (promotion.clone(), leader.copying.lock().await),
-        };
-        let sealed = match promotion.phase() {
-            Phase::Fencing => seal(leader, &promotion).await,
-            Phase::Sealed => check_fence(leader, &promotion, &mut None).await,
-            Phase::Aborting => return refuse("the last promotion's fence has not been lifted yet"),
-        };
-        match sealed {
-            Ok(()) => Ok(()),
-            Err(error) => self.abort_for(&promotion, error).await,
         }
+        let rehearsed = rehearse(leader).await;
+        if let Err(error) = &rehearsed {
+            halt_if_diverged(leader, error).await;
+        }
+        let (found, _copying) = rehearsed?;
+        let promotion = Promotion { token: rng::positive_i64().cast_unsigned(), ..found };
+        let has_auth = leader.replica.read(|it| it.auth().enabled());
+        if promotion.has_weak_alarm && has_auth && !request.has_stop_command {
+            return refuse(
+                "a fenced etcd before 3.6 lets anybody read and change its users until it stops: give --stop-command",
+            );
+        }
+        if !is_attended() {
+            return refuse("the command has been interrupted");
+        }
+        leader.propose(Change::Prepare(promotion.clone())).await?;
+        if let Err(error) = seal(leader, &promotion).await {
+            return self.abort_for(&promotion, error).await;
+        }
+        self.seen_fence.store(promotion.token, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Fails if the source says that the fence does not hold. No answer is what a stopped source gives.
+    async fn check_fence(
+        &self,
+        promotion: &Promotion,
+        link: &mut Option<Link>,
+    ) -> Result<(), Error> {
+        if link.is_none() {
+            *link = fence::connect(self.leader, promotion).await;
+        }
+        let Some(connected) = link else { return Ok(()) };
+        match fence::flaw(connected, promotion).await {
+            Ok(Some(flaw)) => return refuse(flaw),
+            Ok(None) => self.seen_fence.store(promotion.token, Ordering::Relaxed),
+            Err(_) => *link = None,
+        }
+        Ok(())
     }
 
     /// Returns the members of etcd that it waits for, or none once it has committed.
@@ -137,6 +164,11 @@ impl<'a> Promoter<'a> {
             self.abort_for(promotion, error).await?;
         }
         if running.is_empty() {
+            if promotion.is_etcd && self.seen_fence.load(Ordering::Relaxed) != promotion.token {
+                return refuse(
+                    "etcd stopped while the standby was not watching its alarm, which may have been disarmed: start etcd and run this command again, or add --force",
+                );
+            }
             self.leader.propose(Change::Commit(promotion.token)).await?;
             tracing::warn!(revision = promotion.revision, "the standby has been promoted");
         }
@@ -207,7 +239,7 @@ impl<'a> Promoter<'a> {
             // `abort` reports its own failures.
             match promotion.phase() {
                 Phase::Fencing => {}
-                Phase::Sealed => match check_fence(leader, promotion, &mut link).await {
+                Phase::Sealed => match self.check_fence(promotion, &mut link).await {
                     Ok(()) => copy_late_users(leader, promotion, link.as_ref()).await,
                     Err(error) => _ = self.abort_for(promotion, error).await,
                 },
@@ -259,6 +291,7 @@ async fn seal(leader: &Leader, promotion: &Promotion) -> Result<(), Error> {
     let mut position = leader.position();
     let revision = if let Some(told) = told {
         leader.reach(told.revision).await?;
+        verify::compact(leader, told.compacted).await?;
         leases::set(leader, told.leases).await?;
         users::copy_if_changed(leader, &link, (told.auth_enabled, told.auth_revision)).await?;
         position.raft_term = told.raft_term;
@@ -277,24 +310,6 @@ async fn seal(leader: &Leader, promotion: &Promotion) -> Result<(), Error> {
     };
     leader.propose(Change::Observed(position)).await?;
     leader.propose(Change::Seal(Seal { token: promotion.token, revision })).await
-}
-
-/// Fails if the source says that the fence does not hold. No answer is what a stopped source gives.
-async fn check_fence(
-    leader: &Leader,
-    promotion: &Promotion,
-    link: &mut Option<Link>,
-) -> Result<(), Error> {
-    if link.is_none() {
-        *link = fence::connect(leader, promotion).await;
-    }
-    let Some(connected) = link else { return Ok(()) };
-    match fence::flaw(connected, promotion).await {
-        Ok(Some(flaw)) => return refuse(flaw),
-        Ok(None) => {}
-        Err(_) => *link = None,
-    }
-    Ok(())
 }
 
 /// etcd's alarm lets changes of users through, so they are copied for as long as it answers, unless

@@ -184,3 +184,35 @@ async fn an_interrupted_command_sets_no_fence() {
     assert_eq!(new.step(Step::Abort).await.unwrap_err(), "no promotion is in progress");
     new.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
+async fn an_etcd_that_stopped_unwatched_has_to_show_its_alarm_again() {
+    for is_disarmed in [true, false] {
+        let mut etcd = Etcd::single().await;
+        let (mut new, mut operator) =
+            (Cluster::standby(1, &etcd.url).await, client(&etcd.url).await);
+        let token = new.fence_source().await;
+        new.stop().await;
+        if is_disarmed {
+            alarm(&mut operator, AlarmAction::Deactivate, AlarmType::Corrupt, token).await;
+            put(&mut operator, "acknowledged", "v").await;
+        }
+        etcd.kill();
+        new.start().await;
+        let refusal = eventually("a refusal", async || new.commit(token, true).await.err()).await;
+        assert!(refusal.contains("start etcd and run this command again"), "{refusal}");
+        etcd.start().await;
+        if is_disarmed {
+            new.reaches(State::Following).await;
+        }
+        let (token, kept) = (new.fence_source().await, dump(&etcd.url).await);
+        etcd.kill();
+        eventually("it commits", async || {
+            new.commit(token, true).await.unwrap().is_empty().then_some(())
+        })
+        .await;
+        assert_eq!(dump(new.url(0)).await, kept);
+        new.stop().await;
+    }
+}

@@ -3,12 +3,14 @@
 use std::path::Path;
 use std::process::Command;
 
+use etcd_client::CompactionOptions;
 use kijabi_proto::mvccpb::KeyValue;
 use kijabi_proto::standby::promote_request::Step;
 use kijabi_server::backup::{HashCheck, Import, NewMember};
 use kijabi_standby::State;
 use prost::Message as _;
 
+use crate::follow::standby_as_root;
 use crate::relay::Relay;
 use crate::support::*;
 
@@ -114,6 +116,10 @@ async fn save(source: &str, directory: &Path) {
 
 /// Restores what was saved, with a raised revision.
 async fn restore(etcd: &mut Etcd) {
+    restore_with(etcd, " --bump-revision=1000 --mark-compacted").await;
+}
+
+async fn restore_with(etcd: &mut Etcd, flags: &str) {
     let members = client(&etcd.url).await.member_list().await.unwrap();
     let peer = &members.members()[0].peer_urls()[0];
     etcd.kill();
@@ -121,7 +127,7 @@ async fn restore(etcd: &mut Etcd) {
     let etcdutl = Path::new(&std::env::var("KIJABI_TEST_ETCD").unwrap()).with_file_name("etcdutl");
     let line = format!(
         "snapshot restore snapshot --data-dir=data --name=e0 --initial-cluster=e0={peer} \
-         --initial-advertise-peer-urls={peer} --bump-revision=1000 --mark-compacted"
+         --initial-advertise-peer-urls={peer}{flags}"
     );
     let restored =
         Command::new(etcdutl).args(line.split(' ')).current_dir(&etcd.dir).output().unwrap();
@@ -213,4 +219,73 @@ async fn a_restored_kijabi_is_followed_only_by_a_later_standby() {
         assert_eq!(dump(standby.url(0)).await, kept);
         tokio::join!(later.stop(), standby.stop(), source.stop());
     }
+}
+
+/// The source loses a change of `lost`, overtakes the copy, and compacts the revisions that differ.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd 3.7"]
+async fn an_etcd_that_was_restored_without_a_trace_stops_it() {
+    for (lost, expected) in [
+        ("saved", "it lacks the change of \"saved\" after revision 2"),
+        ("many", "its revision 3 is not the copy's"),
+    ] {
+        let mut etcd = Etcd::single().await;
+        let mut writer = client(&etcd.url).await;
+        put(&mut writer, "saved", "old").await;
+        save(&etcd.url, etcd.dir.path()).await;
+        put(&mut writer, "other", "v").await;
+        let revision = put(&mut writer, lost, "new").await;
+        writer.compact(revision, None).await.unwrap();
+        let mut standby = Cluster::standby(1, &etcd.url).await;
+        let kept = dump(standby.url(0)).await;
+        standby.stop().await;
+        restore_with(&mut etcd, "").await;
+        let (revision, physical) = (put_many(&etcd.url, 60).await, CompactionOptions::new());
+        client(&etcd.url).await.compact(revision, Some(physical.with_physical())).await.unwrap();
+        standby.start().await;
+        let reason = standby.reaches(State::Stopped).await;
+        assert!(reason.ends_with(expected), "{reason}");
+        assert_eq!(dump(standby.url(0)).await, kept);
+        standby.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd 3.7"]
+async fn the_users_of_a_restored_etcd_are_not_copied() {
+    let mut etcd = Etcd::single().await;
+    save(&etcd.url, etcd.dir.path()).await;
+    let mut writer = client(&etcd.url).await;
+    put(&mut writer, "secret", "v").await;
+    enable_auth(&mut writer).await;
+    let mut standby = standby_as_root(&etcd.url).await;
+    standby.stop().await;
+    restore(&mut etcd).await;
+    put_many(&etcd.url, 60).await;
+    standby.start().await;
+    let reason = standby.reaches(State::Stopped).await;
+    assert!(reason.contains("raised to revision"), "{reason}");
+    assert_eq!(dump(standby.url(0)).await, None, "it still needs a login");
+    standby.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_that_was_forced_is_followed_only_by_a_later_one() {
+    let mut source = Cluster::primary(1).await;
+    let mut forced = Cluster::standby(1, source.url(0)).await;
+    forced.stop().await;
+    put(&mut client(source.url(0)).await, "unseen", "v").await;
+    let mut other = Cluster::standby(1, source.url(0)).await;
+    let kept = dump(other.url(0)).await;
+    tokio::join!(other.stop(), source.stop());
+    forced.start().await;
+    forced.step(Step::Force).await.unwrap();
+    put_many(forced.url(0), 60).await;
+    other.options.standby.endpoints = vec![forced.url(0).to_owned()];
+    other.start().await;
+    let reason = other.reaches(State::Stopped).await;
+    assert!(reason.contains("was promoted by force"), "{reason}");
+    assert_eq!(dump(other.url(0)).await, kept);
+    let mut later = Cluster::standby(1, forced.url(0)).await;
+    tokio::join!(later.stop(), other.stop(), forced.stop());
 }

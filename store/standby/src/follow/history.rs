@@ -1,0 +1,121 @@
+//! Checks that a source continues the copy's history. One that was restored may look as if it had only
+//! compacted.
+
+use std::collections::BTreeMap;
+
+use kijabi_machine::state::Table;
+use kijabi_machine::{Machine, Row};
+use kijabi_proto::mvccpb::event::EventType;
+use kijabi_proto::mvccpb::{Event, KeyValue};
+use kijabi_proto::standby as pb;
+use kijabi_server::standby::Replica;
+use prost::Message as _;
+
+use crate::error::Error;
+use crate::source::Link;
+
+fn differs(revision: i64) -> Error {
+    Error::Diverged(format!("the source was restored: its revision {revision} is not the copy's"))
+}
+
+fn own_row(replica: &Replica, key: &[u8]) -> Result<Option<bytes::Bytes>, Error> {
+    let row = replica.read(Machine::state).get(Table::Key, key);
+    row.map_err(|error| Error::Transient(error.to_string()))
+}
+
+/// Whether the copy has the first event of `revision`.
+pub(super) fn has_event(replica: &Replica, revision: i64) -> Result<bool, Error> {
+    let has = |is_deletion| own_row(replica, &Row::new(revision, 0, is_deletion).key());
+    Ok(has(false)?.is_some() || has(true)?.is_some())
+}
+
+/// Compares the first event of the revision at which a watch has resumed with the copy.
+pub(super) fn check_repeated(replica: &Replica, events: &[Event]) -> Result<(), Error> {
+    let Some(event @ Event { kv: Some(kv), .. }) = events.first() else { return Ok(()) };
+    let is_deletion = event.r#type() == EventType::Delete;
+    let own = own_row(replica, &Row::new(kv.mod_revision, 0, is_deletion).key())?;
+    let expected = if is_deletion {
+        KeyValue { key: kv.key.clone(), ..KeyValue::default() }
+    } else {
+        kv.clone()
+    };
+    let is_compacted = replica.read(Machine::compacted_revision) >= kv.mod_revision;
+    if is_compacted || own.is_some_and(|it| it == expected.encode_to_vec()) {
+        return Ok(());
+    }
+    Err(differs(kv.mod_revision))
+}
+
+/// Refuses a standby that was promoted by force after the copy was made. It may have had less.
+pub(super) async fn check_unforced(replica: &Replica, link: &Link) -> Result<(), Error> {
+    let forced = link.record().await?.map_or(0, |it| it.forced);
+    if replica.record().cluster_id == 0 || forced <= replica.read(Machine::revision) {
+        return Ok(());
+    }
+    let url = &link.url;
+    Err(Error::Diverged(format!("{url} was promoted by force, and raised to revision {forced}")))
+}
+
+/// Compares the rows of a snapshot's keys, in their order, with the copy.
+pub(super) struct SnapshotCheck<'a> {
+    replica: &'a Replica,
+    copied: i64,
+    /// The revision of the last empty row, which a restore leaves at a raised revision.
+    restored: i64,
+    /// The keys that the copy has changed since their latest row so far, with that row's revision.
+    outdated: BTreeMap<Box<[u8]>, i64>,
+}
+
+impl<'a> SnapshotCheck<'a> {
+    pub(super) fn new(replica: &'a Replica) -> Self {
+        let copied = replica.read(Machine::revision);
+        Self { replica, copied, restored: 0, outdated: BTreeMap::new() }
+    }
+
+    pub(super) fn row(&mut self, row: &pb::Row) -> Result<(), Error> {
+        let (replica, record) = (self.replica, self.replica.record());
+        let Some(Row { main, .. }) = Row::parse(&row.key) else { return Ok(()) };
+        if row.value.is_empty() {
+            self.restored = main;
+            if record.cluster_id != 0 && main > record.restored {
+                let why = format!("the source was restored, and raised to revision {main}");
+                return Err(Error::Diverged(why));
+            }
+        }
+        if row.value.is_empty() || record.cluster_id == 0 {
+            return Ok(());
+        }
+        if main <= self.copied {
+            let is_compacted = || main <= replica.read(Machine::compacted_revision);
+            if !own_row(replica, &row.key)?.map_or_else(is_compacted, |own| own == row.value) {
+                return Err(differs(main));
+            }
+        }
+        let kv = KeyValue::decode(row.value.clone()).map_err(|_| differs(main))?;
+        self.outdated.remove(&kv.key[..]);
+        // A deletion has no create revision.
+        if !(1..=self.copied).contains(&kv.create_revision) {
+            return Ok(());
+        }
+        let own = replica.read(|it| it.generation(&kv.key));
+        let version = own.filter(|it| it.0 == kv.create_revision).map(|it| it.1);
+        if main > self.copied && version.is_none_or(|it| it >= kv.version) {
+            return Err(differs(kv.create_revision));
+        }
+        if main <= self.copied && version != Some(kv.version) {
+            self.outdated.insert(kv.key[..].into(), main);
+        }
+        Ok(())
+    }
+
+    /// Returns the revision of the last empty row, or 0.
+    pub(super) fn finish(self) -> Result<i64, Error> {
+        let Some((key, revision)) = self.outdated.first_key_value() else {
+            return Ok(self.restored);
+        };
+        Err(Error::Diverged(format!(
+            "the source was restored: it lacks the change of \"{}\" after revision {revision}",
+            key.escape_ascii()
+        )))
+    }
+}
