@@ -354,7 +354,6 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Duration;
 
-    use futures::FutureExt as _;
     use kube::client::Body;
 
     use super::*;
@@ -384,13 +383,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_simulated_nodes_hold_back_events_while_statuses_wait() {
-        for (nodes, is_held) in [(1, false), (1_000, true)] {
+        for (nodes, at_once, is_held) in [(1, 16, false), (1_000, 128, true)] {
             let server = tower::service_fn(async |_: http::Request<Body>| {
                 http::Response::builder().body(Body::empty())
             });
             let api = Kube::for_nodes(nodes, kube::Client::new(server, ""), Cache::new(&[]));
-            let turns = (0..500).filter_map(|_| api.status_turn("a", false).now_or_never());
-            let (turns, mut event) = (turns.collect::<Vec<_>>(), Event::default());
+            let turns = (0..at_once).map(|_| api.status_turn("a", false));
+            let (turns, mut event) = (futures::future::join_all(turns).await, Event::default());
             event.metadata.namespace = Some("a".into());
             let write = || tokio::time::timeout(Duration::from_secs(1), api.create_event(&event));
             assert_eq!(write().await.is_err(), is_held);

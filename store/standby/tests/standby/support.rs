@@ -236,6 +236,7 @@ pub(crate) const RAISED: i64 = 1_000_000_000;
 /// A member of the real etcd: the one in `KIJABI_TEST_ETCD`, or on the path.
 pub(crate) struct Etcd {
     pub(crate) url: String,
+    pub(crate) peer_url: String,
     flags: Vec<String>,
     process: Option<Child>,
     pub(crate) dir: TempDir,
@@ -254,7 +255,8 @@ impl Etcd {
                  --initial-cluster={}",
                 pairs.join(",")
             );
-            Self { url, flags: flags.split(' ').map(String::from).collect(), process: None, dir }
+            let flags = flags.split(' ').map(String::from).collect();
+            Self { url, peer_url: peer.clone(), flags, process: None, dir }
         };
         let mut members: Vec<_> = peers.iter().enumerate().map(member).collect();
         join_all(members.iter_mut().map(Self::start)).await;

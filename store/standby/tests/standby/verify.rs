@@ -120,8 +120,7 @@ async fn restore(etcd: &mut Etcd) {
 }
 
 async fn restore_with(etcd: &mut Etcd, flags: &str) {
-    let members = client(&etcd.url).await.member_list().await.unwrap();
-    let peer = &members.members()[0].peer_urls()[0];
+    let peer = etcd.peer_url.clone();
     etcd.kill();
     std::fs::remove_dir_all(etcd.dir.path().join("data")).unwrap();
     let etcdutl = Path::new(&std::env::var("KIJABI_TEST_ETCD").unwrap()).with_file_name("etcdutl");
@@ -232,6 +231,9 @@ async fn an_etcd_that_was_restored_without_a_trace_stops_it() {
         let mut etcd = Etcd::single().await;
         let mut writer = client(&etcd.url).await;
         put(&mut writer, "saved", "old").await;
+        if lost != "many" {
+            put(&mut writer, "many", "v").await;
+        }
         save(&etcd.url, etcd.dir.path()).await;
         put(&mut writer, "other", "v").await;
         let revision = put(&mut writer, lost, "new").await;
