@@ -234,3 +234,51 @@ async fn a_promotion_waits_for_a_new_seed() {
     }
     tokio::join!(new.stop(), old.stop());
 }
+
+/// A source that a promotion reaches only through the relay, and its standby.
+async fn relayed_source() -> (Cluster, Relay, Cluster) {
+    let mut old = Cluster::prepare(1, &[]);
+    let relay = Relay::start(old.url(0)).await;
+    old.configs[0].advertise_client_urls = vec![relay.url.clone()];
+    old.start().await;
+    let new = Cluster::standby(1, &relay.url).await;
+    (old, relay, new)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_compaction_just_before_the_fence_leaves_a_way_back() {
+    let (mut old, relay, mut new) = relayed_source().await;
+    let (mut writer, held) = (client(old.url(0)).await, relay.hold_fence());
+    let revision = put(&mut writer, "k", "v").await;
+    let (token, ()) = tokio::join!(new.fence_source(), async {
+        let release = held.await.unwrap();
+        writer.compact(revision, None).await.unwrap();
+        release.trigger();
+    });
+    assert_eq!(new.commit(token, false).await, Ok(vec![]));
+    old.options.standby.endpoints = vec![new.url(0).to_owned()];
+    old.restart().await;
+    old.reaches(State::Following).await;
+    tokio::join!(old.stop(), new.stop());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_promotion_whose_fence_was_lost_begins_again() {
+    let (mut old, relay, mut new) = relayed_source().await;
+    let held = relay.hold_fence();
+    tokio::select! {
+        _ = new.step(Step::Prepare) => panic!("the fence has passed"),
+        _ = held => {}
+    }
+    let interrupted = new.leader().await.1.record.unwrap().promotion.unwrap().token;
+    new.stop().await;
+    relay.cut();
+    relay.heal();
+    put(&mut client(old.url(0)).await, "later", "v").await;
+    new.start().await;
+    let token = new.fence_source().await;
+    assert_ne!(token, interrupted);
+    assert_eq!(new.leader().await.1.record.unwrap().verified.unwrap().revision, 2);
+    assert_eq!(new.commit(token, false).await, Ok(vec![]));
+    tokio::join!(old.stop(), new.stop());
+}

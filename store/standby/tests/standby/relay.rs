@@ -6,12 +6,17 @@ use kijabi_base::tasks::{self, Shutdown};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::oneshot;
+
+/// How a gRPC message begins that has only a token.
+const FENCE: [u8; 6] = [0, 0, 0, 0, 9, 9];
 
 #[derive(Default)]
 struct Settings {
     /// Triggered while it is cut.
     connections: Shutdown,
     replacement: Option<(Vec<u8>, Vec<u8>)>,
+    held_fence: Option<oneshot::Sender<Shutdown>>,
 }
 
 pub(crate) struct Relay {
@@ -49,6 +54,13 @@ impl Relay {
         self.settings.lock().connections = Shutdown::new();
     }
 
+    /// Resolves when the next request for a fence arrives, and holds it until the result is triggered.
+    pub(crate) fn hold_fence(&self) -> oneshot::Receiver<Shutdown> {
+        let (sender, receiver) = oneshot::channel();
+        self.settings.lock().held_fence = Some(sender);
+        receiver
+    }
+
     /// Replaces bytes by as many others, wherever one read from the source has them.
     pub(crate) fn replace(&self, from: &[u8], to: &[u8]) {
         self.settings.lock().replacement = Some((from.to_vec(), to.to_vec()));
@@ -83,8 +95,22 @@ async fn copy(
         }
         Ok(())
     };
+    let requesting = async {
+        let mut buffer = vec![0; 64 << 10];
+        while let length @ 1.. = requests.read(&mut buffer).await? {
+            let is_fence = || buffer[..length].windows(FENCE.len()).any(|it| it == FENCE);
+            let held = settings.lock().held_fence.take_if(|_| is_fence());
+            if let Some(held) = held {
+                let release = Shutdown::new();
+                let _ = held.send(release.clone());
+                release.wait().await;
+            }
+            to_server.write_all(&buffer[..length]).await?;
+        }
+        Ok(())
+    };
     tokio::select! {
-        ended = tokio::io::copy(&mut requests, &mut to_server) => ended.map(drop),
+        ended = requesting => ended,
         ended = responding => ended,
     }
 }
