@@ -82,7 +82,7 @@ build_with_pgo() {
 
 # Writes the container image to $1, with the libraries' licences as a second layer.
 container_image() {
-    local layout="$work/image"
+    local layout="$work/image" manifest
     kijabi container-image --program "$program" --output "$layout.tar"
     mkdir "$layout"
     tar --extract --file "$layout.tar" --directory "$layout"
@@ -90,7 +90,12 @@ container_image() {
     umoci raw add-layer --image "$layout:$version" --history.created_by=licences \
         --history.created="$(date --utc --date="@$SOURCE_DATE_EPOCH" +%FT%TZ)" "$work/layer.tar"
     umoci gc --layout "$layout"
-    archive "$layout" --mode=u=rwX,go=rX oci-layout index.json blobs >"$1"
+    # Docker reads only this list, unless it keeps its images in containerd.
+    manifest=$(jq -r '.manifests[0].digest | sub(":"; "/")' "$layout/index.json")
+    jq -c --arg name "localhost/kijabi:$version" 'def file: "blobs/" + (.digest | sub(":"; "/"));
+        [{Config: .config | file, RepoTags: [$name], Layers: .layers | map(file)}]' \
+        "$layout/blobs/$manifest" >"$layout/manifest.json"
+    archive "$layout" --mode=u=rwX,go=rX oci-layout index.json manifest.json blobs >"$1"
 }
 
 scripts/install.sh dist

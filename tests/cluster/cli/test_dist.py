@@ -1,5 +1,6 @@
 """`scripts/dist.sh`, and its Debian package under a temporary root."""
 
+import json
 import shutil
 import subprocess
 
@@ -37,7 +38,11 @@ def dist(tmp_path_factory):
 
 def test_the_image_has_what_the_program_reads(dist, tmp_path):
     run("tar", "-C", tmp_path, "-xf", *dist.glob("*.oci.tar"))
-    files = run("find", tmp_path, "-type", "f", "-exec", "tar", "-tzf", "{}", ";").split()
+    # As Docker finds the layers.
+    [image] = json.loads((tmp_path / "manifest.json").read_text())
+    assert (tmp_path / image["Config"]).exists()
+    assert f"image: {image['RepoTags'][0]}\n" in (ROOT / "examples/store/compose.yaml").read_text()
+    files = [it for layer in image["Layers"] for it in run("tar", "-tzf", tmp_path / layer).split()]
     assert {"usr/bin/kijabi", "etc/ssl/certs/ca-certificates.crt", "usr/share/zoneinfo/UTC", NOTICE} <= set(
         files
     )
