@@ -13,6 +13,7 @@ use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
 use kijabi_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use kijabi_proto::mvccpb::Event;
 use prost::Message as _;
+use tokio::sync::oneshot;
 use tonic::{Code, Status, Streaming};
 
 use super::link::{ALL, MESSAGE_BYTES_MAX};
@@ -25,10 +26,22 @@ pub(crate) struct Batch {
     pub(crate) is_whole: bool,
 }
 
+/// A watch stream. Its requests end with it, or they would keep the source's watcher open.
+pub(crate) struct Watch {
+    responses: Streaming<WatchResponse>,
+    _is_read: oneshot::Sender<()>,
+}
+
+impl Watch {
+    pub(crate) async fn message(&mut self) -> Result<Option<WatchResponse>, Status> {
+        self.responses.message().await
+    }
+}
+
 /// A watch of all keys.
 pub(crate) struct Revisions {
     url: String,
-    responses: Streaming<WatchResponse>,
+    responses: Watch,
     events: VecDeque<Event>,
     bytes: usize,
     /// The revision of the last event received, and whether more of it may follow.
@@ -67,16 +80,15 @@ impl Link {
     }
 
     /// Opens a stream with one watcher of the key `\0`, or of a range from there.
-    pub(crate) async fn watch(
-        &self,
-        create: WatchCreateRequest,
-    ) -> Result<Streaming<WatchResponse>, Error> {
+    pub(crate) async fn watch(&self, create: WatchCreateRequest) -> Result<Watch, Error> {
         let create = RequestUnion::CreateRequest(WatchCreateRequest { key: ALL, ..create });
         let requests = stream::iter([WatchRequest { request_union: Some(create) }]);
-        let mut request = self.request(requests.chain(stream::pending()));
+        let (is_read, dropped) = oneshot::channel();
+        let mut request = self.request(requests.chain(stream::pending()).take_until(dropped));
         request.metadata_mut().insert(WATCH_OF_STANDBY, 1.into());
         let client = WatchClient::new(self.connection.channel());
-        self.call(client.max_decoding_message_size(MESSAGE_BYTES_MAX).watch(request)).await
+        let mut client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
+        Ok(Watch { responses: self.call(client.watch(request)).await?, _is_read: is_read })
     }
 
     /// The compacted revision, which is known to be above `revision`.

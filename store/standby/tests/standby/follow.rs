@@ -338,3 +338,23 @@ async fn what_kijabi_writes_after_auth_enable_needs_a_login() {
 async fn what_etcd_writes_after_auth_enable_needs_a_login() {
     hides_what_follows_auth_enable(&Etcd::single().await.url).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
+async fn it_leaves_no_watch_open_at_the_source() {
+    let etcd = Etcd::single().await;
+    let (mut writer, mut standby) = (client(&etcd.url).await, Cluster::standby(1, &etcd.url).await);
+    let has_streams = async |count: usize| {
+        let line = format!("\netcd_debugging_mvcc_watch_stream_total {count}\n");
+        eventually(&line, async || http_get(&etcd.url, "/metrics").await.find(&line)).await
+    };
+    // A watch tells the compacted revision.
+    let revision = put(&mut writer, "k", "v").await;
+    writer.compact(revision, None).await.unwrap();
+    let old = GetOptions::new().with_serializable().with_revision(revision - 1);
+    let mut reader = client(standby.url(0)).await;
+    eventually("it compacts", async || reader.get("k", Some(old.clone())).await.err()).await;
+    has_streams(1).await;
+    standby.stop().await;
+    has_streams(0).await;
+}

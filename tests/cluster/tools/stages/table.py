@@ -212,6 +212,7 @@ RELEASE = [
         f"{SPEED} --sections=store,cluster,ingress,dns --rounds=2",
         ("dist", "previous-optimised"),
     ),
+    Stage("speed-lists", f"{SPEED} --sections=lists --rounds=1", ("dist", "previous-optimised")),
     Stage("rust-api", f'older=$(scripts/released.sh source {PREVIOUS}); tool rust_api "$older"'),
     Stage("container-podman", "without_lab release/test_container.py", ("dist",)),
     Stage("container-docker", "needs_root; scripts/vm-tests.sh -k test_container", ("dist",)),
