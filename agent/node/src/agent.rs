@@ -116,8 +116,9 @@ pub async fn run_with_add_ons(
 fn start_canary(config: &Config, shared: &Arc<Shared>, failure: Option<&str>, shutdown: &Shutdown) {
     let canary = crate::pod::canary::run(shared.clone(), config.owns_network());
     tasks::spawn_until("sandbox-canary", shutdown.clone(), canary);
-    if let Some(why) = failure {
-        shared.host.sandboxes.restore(why);
+    match failure {
+        Some(why) => shared.host.sandboxes.restore(why),
+        None => shared.host.sandboxes.suspect(),
     }
 }
 

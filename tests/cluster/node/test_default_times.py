@@ -137,3 +137,13 @@ def test_a_slow_body_is_no_failure_of_a_probe(solo):
     eventually(lambda: wait_event(solo, "p", "Unhealthy")["count"] > 3)
     assert "errored" in wait_event(solo, "p", "Unhealthy")["message"]
     assert container_status(solo.pods.get("p"))["restartCount"] == 0
+
+
+def test_no_probe_kills_a_container_before_the_later_ones_have_started(solo, notes):
+    probe = {"exec": {"command": ["test", "-e", "/notes/last"]}, "periodSeconds": 1}
+    first = notes.container(noting_term("term"), "first", livenessProbe=probe | {"failureThreshold": 8})
+    slow = notes.container(IDLE, "slow", lifecycle=hook("postStart", "sleep 15"))
+    solo.start(notes.pod(first, slow, notes.container(f"touch /notes/last; {IDLE}", "last")))
+    assert notes.all("term") == []
+    solo.exec("p", "rm /notes/last", container="last")
+    notes.wait("term")

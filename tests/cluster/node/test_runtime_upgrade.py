@@ -99,6 +99,18 @@ def test_the_condition_outlasts_the_agent_but_not_the_fault(node, solo, programs
     eventually(lambda: "SandboxFailure" not in conditions(node.api))
 
 
+def test_a_node_that_starts_with_a_broken_runtime_says_so(node, solo, programs):
+    node.process.terminate()
+    node.process.wait()
+    install_broken(programs, "runc")
+    try:
+        node.restart()
+        node.api.nodes.wait_condition(NAME, "SandboxFailure")
+    finally:
+        install(programs, "runc", INSTALLED["runc"])
+    eventually(lambda: "SandboxFailure" not in conditions(node.api))
+
+
 def test_a_broken_pod_does_not_make_its_node_unhealthy(node, solo):
     def canaries():
         log = (node.agent / "containerd/containerd.log").read_text().splitlines()

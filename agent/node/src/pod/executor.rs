@@ -108,6 +108,10 @@ impl Executor {
         self.running.iter().any(|it| it.batch.container.is_none())
     }
 
+    pub(super) fn has_first_start(&self) -> bool {
+        self.running.iter().any(|it| it.batch.is_first_start)
+    }
+
     /// Whether a container is being worked on, or that has just failed.
     pub(super) fn has(&self, name: &str) -> bool {
         let container = Some(name.to_owned());

@@ -55,12 +55,15 @@ pub(super) struct Probes {
     tasks: BTreeMap<(String, ProbeKind), JoinHandle<()>>,
     sender: mpsc::Sender<ProbeResult>,
     results: mpsc::Receiver<ProbeResult>,
+    /// While containers have their first start, no probe begins that could kill an earlier one. It
+    /// may need the others, and the kubelet probes none before all have started.
+    pub(super) is_starting: bool,
 }
 
 impl Default for Probes {
     fn default() -> Self {
         let (sender, results) = mpsc::channel(RESULTS_MAX);
-        Self { tasks: BTreeMap::new(), sender, results }
+        Self { tasks: BTreeMap::new(), sender, results, is_starting: false }
     }
 }
 
@@ -120,8 +123,9 @@ impl Probes {
                 (ProbeKind::Readiness, wanted.readiness_probe.as_ref().filter(|_| started)),
                 (ProbeKind::Liveness, wanted.liveness_probe.as_ref().filter(|_| started)),
             ];
+            let is_spared = stopping || self.is_starting && !is_sidecar(wanted);
             for (kind, probe) in due {
-                let Some(probe) = probe.filter(|_| !stopping || kind == ProbeKind::Readiness)
+                let Some(probe) = probe.filter(|_| !is_spared || kind == ProbeKind::Readiness)
                 else {
                     continue;
                 };

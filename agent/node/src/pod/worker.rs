@@ -183,6 +183,9 @@ impl Worker {
         }
         let batches = Batch::split(pod, &observed, std::mem::take(&mut plan.steps));
         let pause = self.begin(pod, &observed, batches);
+        if std::mem::replace(&mut self.probes.is_starting, self.executor.has_first_start()) {
+            self.sync_probes(pod, &observed, false);
+        }
         plan.held.retain(|name, _| !self.executor.has(name));
         self.record_backoff_events(pod, &plan);
         let status = self.status(pod, &observed, false);
