@@ -25,6 +25,9 @@ const OWN_NAME: &str = "Kijabi Ingress default certificate";
 /// Certificates by host name; `*.example.org` matches one label.
 type ByHost = BTreeMap<String, Arc<CertifiedKey>>;
 
+/// Host names, each with a namespace that wants TLS for it.
+type Wishes = BTreeMap<String, String>;
+
 /// Each parsed Secret, with its resource version.
 type Read = BTreeMap<Key, (String, Result<Arc<CertifiedKey>, String>)>;
 
@@ -44,7 +47,9 @@ enum Claim {
 pub(crate) struct Certificates {
     by_host: RwLock<Arc<ByHost>>,
     /// The hosts of Ingresses with a `tls` section, whether or not a certificate could be read.
-    tls_hosts: RwLock<BTreeSet<String>>,
+    tls_hosts: RwLock<Wishes>,
+    /// The hosts of `by_host`.
+    certified: RwLock<Wishes>,
     read: RwLock<Read>,
     own: Arc<CertifiedKey>,
 }
@@ -60,8 +65,8 @@ impl Certificates {
         let (cert, key) = make().map_err(|error| crate::Error::Certificate(error.to_string()))?;
         let own = certified(cert.as_bytes(), key.as_bytes());
         let own = own.map_err(crate::Error::Certificate)?;
-        let (by_host, tls_hosts, read) = Default::default();
-        Ok(Arc::new(Self { by_host, tls_hosts, read, own }))
+        let (by_host, tls_hosts, certified, read) = Default::default();
+        Ok(Arc::new(Self { by_host, tls_hosts, certified, read, own }))
     }
 
     /// Rebuilds the table from the Ingresses. A host gets the first certificate with the best
@@ -74,13 +79,16 @@ impl Certificates {
     ) -> Vec<Problem> {
         let mut problems = Vec::new();
         let (mut claims, mut served, mut read) = (Vec::new(), Vec::new(), Read::new());
-        let (mut listed, mut tls_hosts) = (BTreeMap::new(), BTreeSet::new());
+        let (mut listed, mut tls_hosts) = (BTreeMap::new(), Wishes::new());
         for ingress in ingresses {
             let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
             let Some(spec) = &ingress.spec else { continue };
             let hosts = hosts_of(spec);
             if spec.tls.as_ref().is_some_and(|it| !it.is_empty()) {
-                tls_hosts.extend(hosts.iter().filter(|it| routes.admits(it, namespace)).cloned());
+                for host in hosts.iter().filter(|it| !it.is_empty() && routes.admits(it, namespace))
+                {
+                    tls_hosts.entry(host.clone()).or_insert_with(|| namespace.to_owned());
+                }
             }
             // Of each name only the Ingress's first certificate counts.
             let (mut covered, mut parsed, mut unnamed) = (ByHost::new(), BTreeSet::new(), None);
@@ -123,14 +131,16 @@ impl Certificates {
             Some((Claim::OfNamespace, namespace, host, certificate))
         }));
         claims.sort_by_key(|it| it.0);
-        let mut by_host = ByHost::new();
+        let (mut by_host, mut certified) = (ByHost::new(), Wishes::new());
         for (_, namespace, host, certificate) in claims {
             if routes.admits(&host, namespace) {
+                certified.entry(host.clone()).or_insert_with(|| namespace.to_owned());
                 by_host.entry(host).or_insert(certificate);
             }
         }
         *self.by_host.write() = Arc::new(by_host);
         *self.tls_hosts.write() = tls_hosts;
+        *self.certified.write() = certified;
         *self.read.write() = read;
         problems
     }
@@ -151,18 +161,20 @@ impl Certificates {
     }
 
     /// The certificate that an Ingress gives a host.
-    pub(crate) fn of_host(&self, host: &str) -> Option<Arc<CertifiedKey>> {
+    fn of_host(&self, host: &str) -> Option<Arc<CertifiedKey>> {
         let by_host = self.by_host.read().clone();
         let found = by_host.get(host).or_else(|| by_host.get(&wildcard(host)?));
         found.or_else(|| by_host.get("")).cloned()
     }
 
+    /// Whether a host has a certificate that its owner has chosen or admitted.
+    pub(crate) fn is_certified(&self, host: &str, routes: &Routes) -> bool {
+        applies(&self.certified.read(), host, routes)
+    }
+
     /// Whether a host is meant to be reached by HTTPS, if only with the default certificate.
-    pub(crate) fn expects_tls(&self, host: &str) -> bool {
-        let is_listed = |name: &str| self.tls_hosts.read().contains(name);
-        is_listed(host)
-            || wildcard(host).is_some_and(|it| is_listed(&it))
-            || self.of_host(host).is_some()
+    pub(crate) fn expects_tls(&self, host: &str, routes: &Routes) -> bool {
+        applies(&self.tls_hosts.read(), host, routes) || self.is_certified(host, routes)
     }
 
     fn find(&self, host: Option<&str>) -> Arc<CertifiedKey> {
@@ -175,6 +187,14 @@ impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.find(hello.server_name()))
     }
+}
+
+/// Another namespace's wildcard, or a rule without a host, does not speak for a host's owner.
+fn applies(wishes: &Wishes, host: &str, routes: &Routes) -> bool {
+    let of_wildcard = || wishes.get(&wildcard(host)?);
+    wishes.contains_key(host)
+        || of_wildcard().is_some_and(|namespace| routes.admits(host, namespace))
+        || wishes.contains_key("") && !routes.has_owner(host)
 }
 
 fn hosts_of(spec: &IngressSpec) -> BTreeSet<String> {
@@ -219,6 +239,7 @@ fn certified(cert_pem: &[u8], key_pem: &[u8]) -> Result<Arc<CertifiedKey>, Strin
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::{compiled, routes_of};
     use serde_json::json;
 
     fn secret(name: &str, host: &str) -> Secret {
@@ -263,6 +284,26 @@ mod tests {
         }
         certificates.follow([], &secrets, &Routes::default());
         assert_eq!(shown(Some("one.example")), own);
+    }
+
+    #[test]
+    fn only_a_hosts_owner_makes_it_expect_tls() {
+        let secrets = Cache::<Secret>::new(&[]);
+        secrets.upsert(secret("any", "*.example"));
+        let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
+        let paths = json!({"paths": [{"pathType": "Prefix", "path": "/", "backend": backend}]});
+        let plain = json!({"metadata": {"namespace": "b", "name": "plain"},
+            "spec": {"rules": [{"host": "plain.example", "http": paths}]}});
+        for host in ["", "*.example"] {
+            let other = json!({"metadata": {"namespace": "a", "name": "other"},
+                "spec": {"rules": [{"host": host, "http": paths}], "tls": [{"secretName": "any"}]}});
+            let routes = routes_of(&[&plain, &other].map(|it| compiled(it.clone(), &secrets)));
+            let all = [&plain, &other].map(|it| serde_json::from_value(it.clone()).unwrap());
+            let certificates = Certificates::new().unwrap();
+            certificates.follow(&all, &secrets, &routes);
+            assert!(!certificates.expects_tls("plain.example", &routes), "{host}");
+            assert!(certificates.is_certified("own.example", &routes), "{host}");
+        }
     }
 
     #[test]

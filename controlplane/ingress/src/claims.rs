@@ -44,6 +44,13 @@ impl Claim {
         let (Self::Rule(namespace) | Self::Wildcard(namespace)) = self;
         namespace
     }
+
+    fn other_kind(&self) -> Self {
+        match self.clone() {
+            Self::Rule(namespace) => Self::Wildcard(namespace),
+            Self::Wildcard(namespace) => Self::Rule(namespace),
+        }
+    }
 }
 
 impl Claims {
@@ -67,7 +74,14 @@ impl Claims {
             let by_age: Vec<Claim> = by_age.into_iter().map(|(_, claim)| claim).collect();
             let known = recorded.get(host).into_iter().flatten().chain(self.on(host));
             let mut unplaced: BTreeSet<&Claim> = by_age.iter().collect();
-            let order = known.chain(&inherited).chain(&by_age).filter(|it| unplaced.remove(it));
+            // A namespace keeps its place when it changes between the host and its wildcard.
+            let known: Vec<&Claim> = known
+                .filter_map(|it| {
+                    unplaced.get(it).or_else(|| unplaced.get(&it.other_kind())).copied()
+                })
+                .collect();
+            let order =
+                known.into_iter().chain(&inherited).chain(&by_age).filter(|it| unplaced.remove(it));
             let order: Vec<Claim> = order.cloned().collect();
             let is_contested = order.windows(2).any(|it| it[0].namespace() != it[1].namespace());
             if is_contested && order != by_age {

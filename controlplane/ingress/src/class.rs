@@ -25,7 +25,8 @@ use crate::template::Invalid;
 pub const CLASS: &str = "kijabi";
 /// The `spec.controller` of the IngressClasses served here.
 pub(crate) const CONTROLLER: &str = "kijabi/ingress";
-const HSTS: &str = "kijabi.io/hsts";
+/// The annotation by which hosts with a certificate send `Strict-Transport-Security`.
+pub const HSTS: &str = "kijabi.io/hsts";
 pub(crate) const PASSTHROUGH: &str = "kijabi.io/ssl-passthrough";
 
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -167,8 +167,9 @@ impl Forwarder {
         let checked =
             proxies::apply_headers(&mut from, &parts.headers, &class.forwarded_headers_from);
         let routed = checked.and_then(|()| Host::of(&parts)).and_then(|host| {
-            is_strict =
-                from.is_tls && class.sends_hsts && self.certificates.of_host(&host.name).is_some();
+            is_strict = from.is_tls
+                && class.sends_hsts
+                && self.certificates.is_certified(&host.name, &routes);
             if parts.method == Method::CONNECT {
                 return Err(Failure::BadRequest("CONNECT is not supported"));
             }
@@ -289,7 +290,8 @@ impl Forwarder {
     fn https_location(&self, asked: &RequestInfo<'_>, rule: &Rule) -> Option<String> {
         let (settings, host, from) = (&rule.site.settings, &asked.host, asked.from);
         let is_wanted = settings.force_ssl_redirect
-            || (settings.ssl_redirect && self.certificates.expects_tls(&host.name));
+            || (settings.ssl_redirect
+                && self.certificates.expects_tls(&host.name, &self.routes.read()));
         if from.is_https || !is_wanted || rule.pattern.text.starts_with(ACME) {
             return None;
         }

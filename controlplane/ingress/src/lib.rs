@@ -83,7 +83,7 @@ use self::report::Reporter;
 use self::routes::Routes;
 use self::serve::Server;
 use self::site::Compiled;
-pub use crate::class::CLASS;
+pub use crate::class::{CLASS, HSTS};
 pub use crate::compat::run;
 
 /// The minimum time between reconciliations.

@@ -127,6 +127,10 @@ impl Routes {
         self.owner(host).is_none_or(|owner| owner.admits(namespace))
     }
 
+    pub(crate) fn has_owner(&self, host: &str) -> bool {
+        self.owner(host).is_some()
+    }
+
     /// The owner of a host that a rule names without a wildcard.
     pub(crate) fn namespace_of(&self, host: &str) -> Option<&str> {
         let owner = self.owners.get(host).filter(|_| self.hosts.contains_key(host));

@@ -12,7 +12,7 @@ use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use kijabi_client::well_known::ingress::{
     FORCE_SSL_REDIRECT, FORWARDED_HEADERS_FROM, PROXY_PROTOCOL_FROM, SHARE_WITH, SSL_REDIRECT,
 };
-use kijabi_ingress::CLASS;
+use kijabi_ingress::{CLASS, HSTS};
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::json;
@@ -56,7 +56,8 @@ async fn take(client: &Client, data: &Path) -> anyhow::Result<()> {
     let config = Api::<ConfigMap>::namespaced(client.clone(), &namespace).get_opt(&name).await?;
     let Translation { mut annotations, warnings } =
         translate(config.and_then(|it| it.data).unwrap_or_default());
-    annotations.retain(|key, _| !class.annotations().contains_key(*key));
+    // A new class has HSTS by default.
+    annotations.retain(|key, _| *key == HSTS || !class.annotations().contains_key(*key));
     let taken: Vec<_> = annotations.iter().map(|(key, value)| format!("{key}={value}")).collect();
     annotations.insert(TAKEN_FROM, format!("{namespace}/{name}"));
     let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
@@ -104,6 +105,13 @@ fn translate(mut config: BTreeMap<String, String>) -> Translation {
         if take_switch(&mut config, key).unwrap_or(default) {
             result.annotations.insert(annotation, "true".to_owned());
         }
+    }
+    // The built-in header always includes subdomains, and browsers remember it for a year.
+    if ["hsts", "hsts-include-subdomains"]
+        .map(|it| take_switch(&mut config, it))
+        .contains(&Some(false))
+    {
+        result.annotations.insert(HSTS, "false".to_owned());
     }
     // With the PROXY protocol, ingress-nginx takes no address from headers. A proxy that sets
     // another header may pass on its client's X-Forwarded-For unchanged.
@@ -157,6 +165,8 @@ mod tests {
     fn settings_are_taken_over_without_trusting_more_clients() {
         for (config, taken, warned) in [
             ("", "ssl-redirect=true", ""),
+            ("hsts=false", "hsts=false ssl-redirect=true", ""),
+            ("hsts=true hsts-include-subdomains=false", "hsts=false ssl-redirect=true", ""),
             ("ssl-redirect=false force-ssl-redirect=True", "force-ssl-redirect=true", ""),
             (
                 "ssl-redirect=no global-auth-url=x",

@@ -119,6 +119,21 @@ async fn a_host_stays_with_the_namespace_that_serves_it() {
 }
 
 #[tokio::test]
+async fn an_owner_may_change_between_a_host_and_its_wildcard() {
+    for [before, after] in [["*.example", "a.example"], ["a.example", "*.example"]] {
+        let (mut class, mut first) = (class_with(json!({})), Controller::default());
+        first.see(&["sso", &format!("app {before}")], &mut class).await;
+        for hosts in [before, &format!("{before} {after}"), after] {
+            let all = ["sso a.example", &format!("app {hosts}")];
+            for controller in [&mut first, &mut Controller::default()] {
+                controller.see(&all, &mut class).await;
+                assert_eq!(controller.serves("a.example"), ["app"], "from {before} to {hosts}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_damaged_record_is_rewritten_and_a_full_one_keeps_its_hosts() {
     let (mut class, mut first) = (class_with(json!({})), Controller::default());
     first.see(&["sso", "app z.example"], &mut class).await;
