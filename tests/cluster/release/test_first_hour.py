@@ -88,10 +88,14 @@ class FirstHour:
         main = {
             "name": "main",
             "image": "postgres:1",
-            "volumeMounts": [{"name": "data", "mountPath": "/data"}],
+            "volumeMounts": [
+                {"name": "data", "mountPath": "/data"},
+                {"name": "socket", "mountPath": "/var/run/postgresql"},
+            ],
         }
         main["env"] = [{"name": name, "value": value} for name, value in variables.items()]
-        spec = {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "db"}}]}
+        data = {"name": "data", "persistentVolumeClaim": {"claimName": "db"}}
+        spec = {"volumes": [data, {"name": "socket", "emptyDir": {}}]}
         spec |= {"securityContext": {"runAsUser": 999, "fsGroup": 999}, "terminationGracePeriodSeconds": 30}
         self.api.create(replicated("StatefulSet", "db", 1, main, **spec))
         expose(self.api, "db", selector={"app": "db"}, ports=[{"port": 5432}])
@@ -112,6 +116,17 @@ class FirstHour:
         count = self.psql("select count(*) from numbers")
         assert eventually(lambda: self.api.exec(name, count), pause=2) == f"{ROWS}\n"
         self.api.pods.delete(name)
+
+    def database_container(self):
+        return container_status(self.api.pods.get("db-0"))["containerID"]
+
+    def upgrade(self):
+        """The host's containerd is restarted by its package, and the node's by Kijabi."""
+        self.host.upgrade()
+        programs = "for pid in $(pgrep -x containerd); do readlink /proc/$pid/exe; done"
+        eventually(
+            lambda: self.host.run(programs) == "/usr/bin/containerd\n" * 2, "a new containerd", pause=2
+        )
 
     def purge(self):
         self.host.paste(example("install.md", "sh", "apt purge"))
@@ -166,13 +181,16 @@ def test_the_first_hour(hour, dist):
     started = hour.check_docker()
     step("install")
     hour.install(next(dist.glob("kijabi_*_amd64.deb")))
+    step("chart")
     hour.install_the_chart()
+    step("database")
     hour.install_the_database()
     hour.check_the_cluster("installed")
     assert hour.check_docker() == started
+    database = hour.database_container()
 
     for name, disturb in {
-        "upgraded": hour.host.upgrade,
+        "upgraded": hour.upgrade,
         "docker-restarted": lambda: hour.host.run("systemctl restart docker"),
         "firewall-reloaded": lambda: hour.host.run("ufw reload"),
         "rebooted": hour.host.reboot,
@@ -180,10 +198,12 @@ def test_the_first_hour(hour, dist):
         step(name)
         disturb()
         hour.check_the_cluster(name)
+        assert (hour.database_container() == database) == (name != "rebooted")
         started = hour.check_docker()
 
     step("purge")
     hour.purge()
     assert hour.check_docker() == started
+    step("compose")
     hour.run_the_compose_example(next(dist.glob("kijabi-*-amd64.oci.tar")))
     assert hour.check_docker() == started

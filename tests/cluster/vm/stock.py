@@ -17,13 +17,21 @@ SUITE = "trixie"
 NAME, ADDRESS, ROUTER = "first", "192.168.1.10", "192.168.1.1"
 # What it runs beside Kijabi. Each is installed anew in `upgrade`, whether or not Debian has an update.
 REPLACED = "apparmor containerd docker.io iptables nftables runc systemd-resolved ufw".split()
-PACKAGES = [*REPLACED, *"dbus docker-cli docker-compose linux-image-cloud-amd64 openssh-server".split()]
+UPGRADE = f"--reinstall upgrade {' '.join(REPLACED)}"
+PACKAGES = [
+    *REPLACED,
+    *"ca-certificates dbus docker-cli docker-compose linux-image-cloud-amd64 openssh-server".split(),
+]
+# With random addresses, the emulator would translate each program anew at each start.
+KERNEL_OPTIONS = "root=/dev/vda console=ttyS0 TERM=dumb quiet net.ifnames=0 mitigations=off norandmaps"
 COMMAND_SECONDS = 900
 FILES = {
     "etc/hostname": NAME,
     # As cloud-init writes it.
     "etc/hosts": f"127.0.0.1 localhost\n127.0.1.1 {NAME}.example {NAME}",
     "etc/fstab": "/dev/vda / ext4 defaults 0 1",
+    # The emulator boots a copy of the first one, and a new one takes minutes.
+    "etc/initramfs-tools/update-initramfs.conf": "update_initramfs=no",
     "etc/systemd/network/eth0.network": f"[Match]\nName=eth0\n[Network]\nAddress={ADDRESS}/24\n"
     f"Gateway={ROUTER}\nDNS={ROUTER}",
 }
@@ -50,15 +58,16 @@ def build(directory: Path, package: Path) -> None:
     hooks = [
         *(f'echo {shlex.quote(it)} >>"$1/etc/apt/sources.list"' for it in updates),
         f"{apt} update",
-        f"{apt} --download-only upgrade",
-        f"{apt} --download-only --reinstall install {' '.join(REPLACED)}",
+        f"{apt} --download-only {UPGRADE}",
         f"{apt} --download-only --install-recommends install {shlex.quote(str(package))}",
     ]
     options = [f"--include={','.join(PACKAGES)}", "--skip=cleanup/apt", "--architectures=amd64"]
     options += [f"--customize-hook={it}" for it in hooks]
     # apt downloads as the user _apt.
     directory.chmod(0o755)
-    run("mmdebstrap", "--quiet", *options, SUITE, root, base, timeout=COMMAND_SECONDS)
+    # If it is killed, this machine's /dev/shm must not stay mounted in a tree that is then removed.
+    alone = "unshare --pid --kill-child --mount-proc".split()
+    run(*alone, "mmdebstrap", "--quiet", *options, SUITE, root, base, timeout=COMMAND_SECONDS)
 
     run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", directory / "key")
     for path, text in (FILES | {"root/.ssh/authorized_keys": (directory / "key.pub").read_text()}).items():
@@ -89,7 +98,7 @@ class Stock:
         self._qemu = servers.spawn(
             *"qemu-system-x86_64 -accel tcg -smp 2 -m 4G -nodefaults -display none -serial stdio".split(),
             *("-kernel", directory / "vmlinuz", "-initrd", directory / "initrd.img"),
-            *("-append", "root=/dev/vda console=ttyS0 quiet net.ifnames=0 mitigations=off"),
+            *("-append", KERNEL_OPTIONS),
             *("-drive", f"file={directory}/disk,format=raw,if=virtio,cache=unsafe"),
             *("-nic", "tap,ifname=guest,script=no,downscript=no,model=virtio-net-pci"),
         )
@@ -109,6 +118,8 @@ class Stock:
         """Runs lines in root's home directory, and returns their output. They must succeed."""
         options = ["BatchMode=yes", "StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null"]
         options += ["ConnectTimeout=30", "ServerAliveInterval=30", "LogLevel=error"]
+        # The default costs the emulator seconds.
+        options += ["KexAlgorithms=curve25519-sha256"]
         ssh = ["ssh", "-F", "none", "-i", f"{self._directory}/key", *(f"-o{it}" for it in options)]
         command = [*ssh, f"root@{ADDRESS}", f"bash -eo pipefail -c {shlex.quote(script)}"]
         done = subprocess.run(command, input=input, capture_output=True, timeout=COMMAND_SECONDS)
@@ -123,8 +134,7 @@ class Stock:
         self.run(f"mkdir -p $(dirname {path}); cat >{path}", content)
 
     def upgrade(self) -> None:
-        apt = "DEBIAN_FRONTEND=noninteractive apt-get -y -qq"
-        self.run(f"{apt} upgrade; {apt} --reinstall install {' '.join(REPLACED)}")
+        self.run(f"DEBIAN_FRONTEND=noninteractive apt-get -y -qq {UPGRADE}")
 
     def reboot(self) -> None:
         # The timer lets this connection end first.
