@@ -79,8 +79,8 @@ pub struct Spec {
     pub working_dir: Option<String>,
 }
 
-/// Builds the image: the bytes of a tar that [`import::import`], `ctr images import` and
-/// `docker load` take. The same input gives the same bytes, hence the same digests.
+/// Builds the image: the bytes of a tar that [`import::import`] and `ctr images import` take.
+/// The same input gives the same bytes, hence the same digests.
 pub fn build(spec: &Spec) -> std::io::Result<Vec<u8>> {
     let layer = layer(&spec.files)?;
     let diff_id = digest(&layer);
