@@ -130,6 +130,13 @@ impl Certificates {
             let certificate = listed.get(&(namespace, wildcard(&host)?))?.clone();
             Some((Claim::OfNamespace, namespace, host, certificate))
         }));
+        *self.tls_hosts.write() = tls_hosts;
+        *self.read.write() = read;
+        self.assign(claims, routes);
+        problems
+    }
+
+    fn assign(&self, mut claims: Vec<(Claim, &str, String, Arc<CertifiedKey>)>, routes: &Routes) {
         claims.sort_by_key(|it| it.0);
         let (mut by_host, mut certified) = (ByHost::new(), Wishes::new());
         for (_, namespace, host, certificate) in claims {
@@ -139,10 +146,7 @@ impl Certificates {
             }
         }
         *self.by_host.write() = Arc::new(by_host);
-        *self.tls_hosts.write() = tls_hosts;
         *self.certified.write() = certified;
-        *self.read.write() = read;
-        problems
     }
 
     fn certificate(
