@@ -56,7 +56,10 @@ def test_a_cluster_goes_there_and_back_under_writes(cluster, releases):
     cluster.say("a canary that crashes stops the upgrade")
     with second.spawn(f"exec {new} upgrade {new} --skip {third},{worker}") as command:
         try:
+            assert any(f"{first} restarts" in line for line in command.stdout)
+            assert f"now at the upgrade of {first}" in third.run("kijabi settings")
             assert any("is the canary" in line for line in command.stdout)
+            assert "under way" not in third.run("kijabi settings")
             eventually(lambda: leads(cluster, first), pause=1)
             os.kill(first.pid(), signal.SIGKILL)
             said = command.stdout.read()
