@@ -10,7 +10,6 @@ import pytest
 
 from harness import condition, container, eventually, lab, pod
 from harness.pods import IDLE, container_status
-from harness.workloads import wait_event
 
 GRACE = 30
 NOTE = 'note() { echo "$1 $(cut -d" " -f1 /proc/uptime)" >>/notes/all; }\n'
@@ -130,12 +129,20 @@ def test_an_unready_container_is_tried_again_before_its_period_is_over(solo):
 
 
 def test_a_slow_body_is_no_failure_of_a_probe(solo):
-    answer = "printf 'HTTP/1.1 200 OK\\r\\nContent-Length: 9\\r\\n\\r\\n'; sleep 5"
+    # An answer that comes before the request fails a probe.
+    answer = "read request; printf 'HTTP/1.1 200 OK\\r\\nContent-Length: 9\\r\\n\\r\\n'; sleep 20"
     script = f'echo "{answer}" >/tmp/answer; nc -ll -p 80 -e sh /tmp/answer & {IDLE}'
-    probe = {"httpGet": {"port": 80}, "initialDelaySeconds": 5, "periodSeconds": 1, "failureThreshold": 2}
-    solo.start(pod("p", container(script, livenessProbe=probe)))
-    eventually(lambda: wait_event(solo, "p", "Unhealthy")["count"] > 3)
-    assert "errored" in wait_event(solo, "p", "Unhealthy")["message"]
+    probe = {"httpGet": {"port": 80}, "periodSeconds": 1, "timeoutSeconds": 5}
+    listens = {"exec": {"command": ["sh", "-c", "netstat -ltn | grep :80"]}, "periodSeconds": 1}
+    solo.start(
+        pod("p", container(script, startupProbe=listens | {"failureThreshold": 100}, livenessProbe=probe))
+    )
+    eventually(
+        lambda: any(
+            it["count"] > 3 and it["message"].startswith("Liveness probe errored")
+            for it in solo.events.list()
+        )
+    )
     assert container_status(solo.pods.get("p"))["restartCount"] == 0
 
 

@@ -83,14 +83,18 @@ async fn a_member_that_another_program_leaves_no_byte_stops_and_starts_again() {
     let response = client.put("k", "v", None).await.expect("write");
     let acknowledged = [("k".to_owned(), response.header().expect("a header").revision())];
     let ballast = folder.path().join("disk/ballast");
-    std::fs::write(&ballast, vec![0; 120 << 20]).expect_err("fill the disk");
+    let mut other = std::fs::File::create(&ballast).expect("create a file");
     // A full member still takes deletions, and each needs room in the log.
     let absent = "x".repeat(1_000_000);
     for _ in 0..200 {
-        if client.delete(absent.clone(), None).await.is_err() {
+        // Each time, because the member frees what it can.
+        std::io::copy(&mut std::io::repeat(0), &mut other).expect_err("fill the disk");
+        let _ = client.delete(absent.clone(), None).await;
+        if program.output().contains("No space left on device") {
             break;
         }
     }
+    drop(other);
     assert_eq!(program.wait(LIMIT), Some(1), "{}", program.output());
     assert!(program.output().contains("No space left on device"), "{}", program.output());
 
@@ -106,5 +110,13 @@ async fn restart_and_check(folder: &Path, acknowledged: &[(String, i64)]) {
         assert_eq!(found.kvs().len(), 1, "{key} is gone");
         assert_eq!(found.kvs()[0].mod_revision(), *revision, "{key}");
     }
-    client.put("after", "v", None).await.expect("write again");
+    // An alarm from before the stop is disarmed within seconds.
+    let started = kijabi_common::clock::now();
+    while let Err(error) = client.put("after", "v", None).await {
+        assert!(
+            error.to_string().contains("space exceeded") && started.elapsed() < LIMIT,
+            "{error}"
+        );
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }

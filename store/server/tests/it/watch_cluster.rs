@@ -238,16 +238,16 @@ async fn watch_across_snapshot(
         async move { lagging.get("k6", None).await.is_ok() }
     })
     .await;
-    let metrics = metrics_of(&cluster, 0).await + &metrics_of(&cluster, 1).await;
-    let sent = |line: &str| {
-        line.starts_with("etcd_network_snapshot_send_success{") && !line.ends_with(" 0")
-    };
-    assert!(metrics.lines().any(sent), "{metrics}");
-    let metrics = metrics_of(&cluster, 2).await;
-    let received = |line: &str| {
-        line.starts_with("etcd_network_snapshot_receive_success{") && !line.ends_with(" 0")
-    };
-    assert!(metrics.lines().any(received), "{metrics}");
+    // Both sides count it only after the member has begun to serve from it.
+    for (members, step) in [(&[0, 1][..], "send"), (&[2], "receive")] {
+        let (cluster, name) = (&cluster, &format!("etcd_network_snapshot_{step}_success{{"));
+        eventually(name, || async move {
+            let pages =
+                futures::future::join_all(members.iter().map(|it| metrics_of(cluster, *it)));
+            pages.await.concat().lines().any(|line| line.starts_with(name) && !line.ends_with(" 0"))
+        })
+        .await;
+    }
     cluster.shutdown().await;
     ((events, compacted), written, last)
 }
