@@ -33,6 +33,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "kijabi/peer.proto",
         "kijabi/standby.proto",
         "kijabi/txns.proto",
+        "kijabi/usage.proto",
     ];
     for file in files {
         println!("cargo:rerun-if-changed={}", root.join(file).display());

@@ -34,6 +34,13 @@ pub mod kijabi {
             tonic::include_proto!("kijabi.standby.v1");
         }
     }
+    /// Public only for the workspace's own crates, and no stable interface.
+    #[doc(hidden)]
+    pub mod usage {
+        pub mod v1 {
+            tonic::include_proto!("kijabi.usage.v1");
+        }
+    }
     pub mod store {
         pub mod v1 {
             tonic::include_proto!("kijabi.store.v1");
@@ -49,6 +56,8 @@ pub use kijabi::peer::v1 as peer;
 #[doc(hidden)]
 pub use kijabi::standby::v1 as standby;
 pub use kijabi::store::v1 as command;
+#[doc(hidden)]
+pub use kijabi::usage::v1 as usage;
 
 mod secret;
 

@@ -18,7 +18,6 @@ mod serve;
 #[cfg(test)]
 mod testing;
 
-pub use backend::outbound::dial::Dialer;
 pub use backend::{cache, metrics, objects, registry, storage};
 pub use base::{body, configuration, exchange, limits, loopback, request, status, user, version};
 pub use config::{ClusterDefaults, Config, Ipv4Cidr, ServiceRanges};
@@ -27,6 +26,7 @@ pub use endpoints::{
     aggregation, connect, discovery, handler, health, issuer, logs, negotiate, nodes, openapi,
     router, usage, zpages,
 };
+pub use kijabi_dial::Dialer;
 pub use kijabi_pki as pki;
 pub use pki::{Pki, PkiOptions};
 pub use security::{admission, audit, authn, authz, impersonation};

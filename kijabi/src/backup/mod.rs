@@ -24,6 +24,8 @@ pub(crate) fn backup(command: Backup) -> anyhow::Result<()> {
             args.file.display()
         ),
         Backup::Restore(args) => store::restore(&args),
+        Backup::Archive(args) => store::run_archiver(args),
+        Backup::Deletions(args) => store::archive::deletions(&args),
         Backup::Hash(args) => store::hash(args),
         Backup::Cluster(args) => component::run(|stop| cluster::backup(args, stop)),
         Backup::Drill(_) => unreachable!("it runs roles, so `commands` starts it"),

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use kijabi_store::backup::flags::{Archive, Deletions, Hash, Moment, Restore, Save, Status};
 pub(crate) use kijabi_store::backup::flags::{Export, Import};
-use kijabi_store::backup::flags::{Hash, Restore, Save, Status};
 
 use super::machine;
 
@@ -12,10 +12,14 @@ use super::machine;
 pub(crate) enum Backup {
     /// Save a snapshot of a running member.
     Save(Save),
-    /// Print hash, revision, keys and size of a snapshot, or verify a cluster backup.
+    /// Keep every revision of a running etcd or Kijabi, so that any moment can be restored.
+    Archive(Archive),
+    /// Print hash, revision, keys and size of a snapshot, or verify a cluster backup or an archive.
     Status(Status),
-    /// Create a member of a new cluster from a snapshot.
+    /// Create a member of a new cluster from a snapshot, or from a moment of an archive.
     Restore(Restore),
+    /// Find the revisions of an archive that have deleted a key, or keys of a range.
+    Deletions(Deletions),
     /// Print the hash of the keys of a snapshot, or of running members.
     Hash(Hash),
     /// Back up a whole cluster, on a control plane machine; `kijabi recover --from-backup` and
@@ -29,8 +33,10 @@ pub(crate) enum Backup {
 
 #[derive(Args, Debug)]
 pub(crate) struct Drill {
-    /// The backup: a file or s3://BUCKET/KEY.
-    pub(crate) file: crate::machine::backup_location::Location,
+    /// The backup or the archive: a path or s3://BUCKET/KEY.
+    pub(crate) file: kijabi_bucket::Location,
+    #[command(flatten)]
+    pub(crate) moment: Moment,
     /// Where the copy is made; it needs three times the backup's size.
     #[arg(long, default_value = "/var/tmp", value_name = "DIR")]
     pub(crate) work_dir: PathBuf,

@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use kijabi_bucket::Location;
 use kijabi_common::ip::Dual;
+use kijabi_store::backup::flags::{self as backup_flags, Moment};
 
 use super::DataDir;
-use crate::machine::backup_location::Location;
 use crate::machine::ingress::IngressPorts;
 use crate::machine::node_flags;
 
@@ -105,6 +106,14 @@ pub(crate) struct Machine {
     #[arg(long, default_value_t = 5, requires = "backup_dir",
         value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) backup_keep: u32,
+    /// Directory or s3://BUCKET/KEY for an archive of every change, from which any moment of the
+    /// cluster can be restored. Off if not given.
+    #[arg(long)]
+    pub(crate) archive_dir: Option<Location>,
+    /// For how long a moment stays in the archive.
+    #[arg(long, value_name = "DURATION", default_value = backup_flags::ARCHIVE_KEEP, requires = "archive_dir",
+        value_parser = |text: &str| backup_flags::keep(text).map(|_| text.to_owned()))]
+    pub(crate) archive_keep: String,
     /// Do not let `kijabi upgrade` replace this machine's program.
     #[arg(long)]
     pub(crate) no_remote_upgrade: bool,
@@ -179,9 +188,12 @@ pub(crate) struct Init {
     /// Encrypt Secrets in the store with a new key, which joining machines and backups receive.
     #[arg(long)]
     pub(crate) secrets_encryption: bool,
-    /// Restore the cluster from this file or s3://BUCKET/KEY, written by `kijabi backup cluster`.
+    /// Restore the cluster from a backup of `kijabi backup cluster`, or from the archive of
+    /// --archive-dir: a path or s3://BUCKET/KEY.
     #[arg(long)]
     pub(crate) from_backup: Option<Location>,
+    #[command(flatten)]
+    pub(crate) moment: Moment,
     /// Take over the stopped kubeadm cluster on this machine; its files are only read.
     #[arg(
         long,
@@ -307,9 +319,12 @@ pub(crate) enum Output {
 pub(crate) struct Recover {
     #[command(flatten)]
     pub(crate) data: DataDir,
-    /// Restore this backup of the cluster (a file or s3://BUCKET/KEY) instead of keeping the store's data.
+    /// Restore this backup or archive of the cluster (a path or s3://BUCKET/KEY) instead of keeping the
+    /// store's data.
     #[arg(long, value_name = "BACKUP")]
     pub(crate) from_backup: Option<Location>,
+    #[command(flatten)]
+    pub(crate) moment: Moment,
     /// With `Decryption`, restore a backup although some of its objects cannot be decrypted.
     #[arg(long, value_name = "CHECK", value_parser = ["Decryption"], ignore_case = true, requires = "from_backup")]
     pub(crate) ignore_preflight_errors: Vec<String>,

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use kijabi_bucket::Location;
 
 use super::{DataDir, duration};
-use crate::machine::backup_location::Location;
 
 #[derive(Args, Debug)]
 pub(crate) struct Upgrade {

@@ -26,6 +26,9 @@ pub(crate) struct Handover {
     /// In a backup, the destination of the schedule, which is left out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) backups_to: Option<String>,
+    /// The same for the archive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) archived_to: Option<String>,
 }
 
 impl Handover {
@@ -60,6 +63,6 @@ impl Handover {
         }
         let (values, own): (Values, Values) =
             all.into_iter().partition(|it| table::is_of_cluster(&it.0));
-        Ok(Self { values, document, left_out: own.into_keys().collect(), backups_to: None })
+        Ok(Self { values, document, left_out: own.into_keys().collect(), ..Self::default() })
     }
 }

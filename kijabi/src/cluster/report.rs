@@ -51,6 +51,9 @@ pub(crate) struct Report {
     pub(crate) in_force: Option<Values>,
     /// Configured public interfaces that do not exist.
     pub(crate) missing_interfaces: Vec<String>,
+    /// What is wrong with the archive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) archive: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -61,8 +64,13 @@ pub(crate) struct Probed {
     pub(crate) round_trip_ms: Option<u64>,
 }
 
-/// Serves the report, and passes other paths to `rest`.
-pub(crate) fn handler(data: &Path, settings: &Settings, rest: AdminHandler) -> AdminHandler {
+/// Serves the report, and passes other paths to `rest`. `archive` tells the archiver's problem.
+pub(crate) fn handler(
+    data: &Path,
+    settings: &Settings,
+    archive: fn() -> Option<String>,
+    rest: AdminHandler,
+) -> AdminHandler {
     let (data, settings) = (data.to_owned(), settings.clone());
     let started =
         Configuration::with(&data, settings.clone()).map(|it| it.values()).unwrap_or_default();
@@ -70,7 +78,11 @@ pub(crate) fn handler(data: &Path, settings: &Settings, rest: AdminHandler) -> A
         if request.uri().path() != PATH {
             return rest(request);
         }
-        let mut report = Report { missing_interfaces: public::missing(&data), ..Report::default() };
+        let mut report = Report {
+            missing_interfaces: public::missing(&data),
+            archive: archive(),
+            ..Report::default()
+        };
         if settings.control_plane.is_some() {
             let mut all = started.clone();
             if let Ok(now) = Configuration::with(&data, settings.clone()) {

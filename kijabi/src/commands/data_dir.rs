@@ -72,7 +72,12 @@ fn used_by(command: &Command) -> Option<(&Path, Purpose)> {
         Command::Agent(_)
         | Command::Apiserver(_)
         | Command::Backup(
-            Backup::Save(_) | Backup::Status(_) | Backup::Hash(_) | Backup::Drill(_),
+            Backup::Save(_)
+            | Backup::Archive(_)
+            | Backup::Deletions(_)
+            | Backup::Status(_)
+            | Backup::Hash(_)
+            | Backup::Drill(_),
         )
         | Command::Bench(_)
         | Command::BenchDns(_)

@@ -4,7 +4,6 @@ pub(crate) mod address;
 pub(crate) mod address_state;
 pub(crate) mod api;
 pub(crate) mod applied;
-pub(crate) mod backup_location;
 pub(crate) mod components;
 pub(crate) mod configuration;
 pub(crate) mod csr;

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, ensure};
 use k8s_openapi::api::core::v1::Taint;
+use kijabi_bucket::{Location, Variables};
 use kijabi_common::ip::{Dual, IpNet};
 use kijabi_pki::write_private;
 use serde::{Deserialize, Serialize};
 
-use super::backup_location::{Location, Variables};
 use super::disabled::Disabled;
 use super::ingress::IngressPorts;
 
@@ -136,6 +136,29 @@ pub(crate) struct ControlPlane {
     /// A copy of the cluster's backup schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) backup: Option<Schedule>,
+    /// Where every change of the store is kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) archive: Option<Archive>,
+}
+
+/// The settings of an archive.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub(crate) struct Archive {
+    /// The destination: a directory, or `s3://BUCKET/KEY`.
+    pub(crate) folder: Location,
+    /// The `AWS_…` variables for the bucket.
+    #[serde(default, skip_serializing_if = "Variables::is_empty")]
+    pub(crate) s3: Variables,
+    /// The window, such as 72h.
+    pub(crate) keep: String,
+}
+
+impl Archive {
+    pub(crate) fn window(&self) -> anyhow::Result<std::time::Duration> {
+        kijabi_store::backup::flags::keep(&self.keep)
+            .map_err(|why| anyhow!("--archive-keep: {why}"))
+    }
 }
 
 /// A backup schedule.
@@ -169,6 +192,7 @@ impl Default for ControlPlane {
             store_joins: String::new(),
             ingress_ports: IngressPorts::default(),
             backup: None,
+            archive: None,
         }
     }
 }
@@ -281,8 +305,12 @@ impl Settings {
 
     /// Prints what `--dry-run` would have written, without credentials.
     pub(crate) fn print_plan(mut self, data: &Path) -> anyhow::Result<()> {
-        if let Some(schedule) = self.control_plane.as_mut().and_then(|it| it.backup.as_mut()) {
-            schedule.s3.values_mut().for_each(|value| "hidden".clone_into(value));
+        if let Some(ControlPlane { backup, archive, .. }) = &mut self.control_plane {
+            let all = backup
+                .iter_mut()
+                .map(|it| &mut it.s3)
+                .chain(archive.iter_mut().map(|it| &mut it.s3));
+            all.flat_map(|it| it.values_mut()).for_each(|value| "hidden".clone_into(value));
         }
         let (path, text) = (Self::path(data), serde_saphyr::to_string(&self)?);
         crate::process::say(format_args!(
@@ -353,6 +381,11 @@ mod tests {
                 s3: Variables::from([("AWS_REGION".into(), "eu-central-1".into())]),
                 every: "12h".into(),
                 keep: 5,
+            }),
+            archive: Some(Archive {
+                folder: "/archive".parse().unwrap(),
+                s3: Variables::new(),
+                keep: "1h".into(),
             }),
             ingress_ports: IngressPorts(0, 0),
         });

@@ -40,6 +40,7 @@ pub(crate) struct Setting {
 }
 
 pub(crate) const BACKUP: &str = "backup-dir";
+pub(crate) const ARCHIVE: &str = "archive-dir";
 pub(crate) const SCHEDULER: &str = "scheduler-arg";
 pub(crate) const ENCRYPTION: &str = "apiserver-arg:encryption-provider-config";
 pub(crate) const ENCRYPTION_RELOAD: &str =
@@ -51,7 +52,7 @@ const NETWORK: &str = "all nodes must change together; see docs/guides/networkin
 const STORED: &str = "going back could lose objects; edit it on each control plane machine, and restart one at a time";
 
 #[rustfmt::skip]
-pub(crate) const TABLE: [Setting; 36] = [
+pub(crate) const TABLE: [Setting; 37] = [
     row("pod-network-cidr", Cluster, Single, "/machine.yaml/cluster/pod-network-cidr").fixed(RANGES),
     row("service-cidr", Cluster, Single, "/machine.yaml/cluster/service-cidr").fixed(RANGES),
     row("service-dns-domain", Cluster, Single, "/machine.yaml/cluster/service-dns-domain").fixed("pods and tokens have it"),
@@ -65,6 +66,7 @@ pub(crate) const TABLE: [Setting; 36] = [
     row(SCHEDULER, Cluster, Single, "/scheduler.yaml"),
     row("ingress-ports", Cluster, Single, "/machine.yaml/control-plane/ingress-ports"),
     row(BACKUP, Cluster, Single, "/machine.yaml/control-plane/backup"),
+    row(ARCHIVE, Cluster, Single, "/machine.yaml/control-plane/archive"),
     row("disable", Cluster, Names, "/machine.yaml/disable"),
     row("disable-servicelb", Cluster, Single, "/machine.yaml/network/disable-servicelb"),
     row("ipv6-masquerade", Cluster, Single, "/components.yaml/ipv6-masquerade"),
@@ -132,6 +134,7 @@ pub(crate) fn find(name: &str) -> anyhow::Result<Setting> {
         "apiserver-advertise-address" => "node-ip",
         "apiserver-cert-extra-sans" => "tls-san",
         "backup-every" | "backup-keep" => BACKUP,
+        "archive-keep" => ARCHIVE,
         "cni-bin-dir" => "cni-conf-dir",
         "resolv-conf" => "kubelet-arg",
         flag => flag,

@@ -38,7 +38,7 @@ pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
     let port = settings.plane()?.bind_port;
     address::check(&settings)?;
     let _alone = lock::hold_directory(&data, "another recovery is in progress")?;
-    let backup = cluster_backup::fetch(args.from_backup.as_ref(), &data).await?;
+    let backup = cluster_backup::fetch(args.from_backup.as_ref(), args.moment, &data).await?;
     let saved = backup.as_deref().map(|it| cluster_backup::check_own(it, &data)).transpose()?;
     let survey = Survey::take(&data, Some(&settings)).await;
     let may_be_healthy = saved.is_some() || data.join(MARK).exists();

@@ -196,12 +196,8 @@ impl Previous {
             "the previous program would not start, so nothing was changed: {why}"
         );
         if !public::load(&self.data)?.is_empty() {
-            let help = tokio::process::Command::new(self.program())
-                .args(["init", "--help"])
-                .output()
-                .await?;
             ensure!(
-                String::from_utf8_lossy(&help.stdout).contains("--public-interface"),
+                self.has_flag("--public-interface").await?,
                 "the previous program would open the cluster's ports on the public interfaces, so \
                  nothing was changed: close them with a firewall, and remove {}",
                 self.data.join(public::FILE).display()
@@ -212,6 +208,13 @@ impl Previous {
         let arguments = plane.map(|it| it.apiserver_args).unwrap_or_default();
         self.check_apiserver_args(&arguments).await?;
         self.check_admission(&arguments).await
+    }
+
+    /// Whether its `init` has this flag.
+    pub(crate) async fn has_flag(&self, flag: &str) -> anyhow::Result<bool> {
+        let help =
+            tokio::process::Command::new(self.program()).args(["init", "--help"]).output().await?;
+        Ok(String::from_utf8_lossy(&help.stdout).contains(flag))
     }
 
     /// Releases up to 0.4.0 do not start from cached copies.

@@ -24,6 +24,7 @@ use super::reconfigure::{self, Follower};
 use super::{
     chores, cloned_node, failover, fence, floating, keys, moved, restored, startup, turn, up,
 };
+use crate::backup::cluster::archiver;
 use crate::backup::cluster::shared::Backups;
 use crate::cli;
 use crate::cli::machine as flags;
@@ -318,6 +319,9 @@ async fn start_control_plane_clients(
     let backups = Backups::new(data, settings, admin.clone(), holder)
         .with_context(|| format!("backup in {}", Settings::path(data).display()))?;
     roles.start("backup", backups, Backups::run);
+    if let Some(archive) = settings.plane()?.archive.clone() {
+        roles.start("archive", (data.to_owned(), archive), archiver::run);
+    }
     chores::publish_ranges(admin.clone(), settings.cluster.clone(), stop);
     crate::backup::cluster::node_marks::restore(&admin, data, settings).await;
     chores::label_node(admin.clone(), settings.node_name.clone(), stop);
@@ -413,7 +417,7 @@ fn start_agent(
     (add_ons.settings, add_ons.masquerades_ipv6) = (given.kubelet, given.ipv6_masquerade);
     add_ons.cloud = settings.cloud.clone();
     add_ons.second_node_ip = settings.addresses().second();
-    let admin = report::handler(data, settings, lasting.upgrades.clone());
+    let admin = report::handler(data, settings, archiver::problem, lasting.upgrades.clone());
     roles.start_agent(config, add_ons, Some(admin));
     Ok(())
 }

@@ -8,6 +8,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use super::assembly;
 use crate::cli::kube::apiserver_args;
 use crate::machine::configuration::Configuration;
+use crate::machine::settings::Archive;
 use crate::machine::values::{self, File, Values};
 use crate::machine::{address, layout, store_args, table};
 
@@ -33,6 +34,7 @@ pub(crate) fn changed(now: Configuration, edits: &Values) -> anyhow::Result<Conf
     let Some(plane) = &settings.control_plane else { return Ok(new) };
     apiserver_args::parse(&plane.apiserver_args).context("--apiserver-arg")?;
     store_args::config(&plane.store_args).context("--etcd-arg")?;
+    plane.archive.as_ref().map(Archive::window).transpose()?;
     new.components.controllers.tuning(&settings.cluster.pod_network_cidr)?;
     if let Some(floating) =
         settings.cluster.floating_address.filter(|_| edits.contains_key("floating-address"))

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::Node;
+use kijabi_bucket::Folder;
 use kijabi_common::clock;
 use kube::Api;
 use tokio::time::sleep;
@@ -259,6 +260,11 @@ async fn check(now: &Configuration, edits: &Values) -> anyhow::Result<()> {
     if let Ok(previous) = Previous::of_installed(&now.data) {
         let is_read = previous.check_apiserver_args(&plane.apiserver_args).await;
         is_read.context("this needs `kijabi upgrade --finish` first")?;
+        let is_read = plane.archive.is_none() || previous.has_flag("--archive-dir").await?;
+        ensure!(is_read, "--archive-dir needs `kijabi upgrade --finish` first");
+    }
+    if let Some(archive) = plane.archive.as_ref().filter(|_| edits.contains_key(table::ARCHIVE)) {
+        Folder::open(&archive.folder, &archive.s3)?.list().await.context("--archive-dir")?;
     }
     if new.settings.cluster.floating_address != now.settings.cluster.floating_address {
         new.settings.cluster.control_plane_endpoint = None;

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
+use kijabi_bucket::{Location, Variables};
 use kijabi_common::ip::{Dual, OfFamily as _};
 use kijabi_network::Backend;
 use serde_json::{Value, json};
@@ -12,10 +13,9 @@ use crate::backup::cluster::{self as cluster_backup, retention};
 use crate::cli::kube::{EMPTY_COUNTS, apiserver_args};
 use crate::cli::machine::{self as flags, Init, Machine};
 use crate::cluster::handover::{self, Handover};
-use crate::machine::backup_location::{Location, Variables};
 use crate::machine::components::{self, Components, SCHEDULER_FILE};
 use crate::machine::configuration::Configuration;
-use crate::machine::settings::{Cluster, ControlPlane, Schedule, Settings};
+use crate::machine::settings::{Archive, Cluster, ControlPlane, Schedule, Settings};
 use crate::machine::table::{self, Form, SCHEDULER};
 use crate::machine::values::{File, Values};
 use crate::machine::{address, api, pid, public};
@@ -94,27 +94,32 @@ fn own_addresses(
     Ok((own.first(), own.second()))
 }
 
+/// The destination that a flag names, with the variables for its bucket.
+fn destination(flag: &str, given: &Location) -> anyhow::Result<(Location, Variables)> {
+    let folder = given.clone().absolute().context(flag.to_owned())?;
+    if let Location::File(path) = &folder {
+        let file = path.ancestors().find(|it| it.is_file());
+        ensure!(file.is_none(), "{flag}: {} cannot be a directory", path.display());
+        return Ok((folder, Variables::new()));
+    }
+    let all = kijabi_bucket::variables();
+    ensure!(
+        !all.contains_key("AWS_SESSION_TOKEN"),
+        "{flag} needs lasting credentials: those with AWS_SESSION_TOKEN expire"
+    );
+    Ok((folder, all))
+}
+
 pub(super) fn control_plane(machine: &Machine) -> anyhow::Result<ControlPlane> {
     let schedule = |folder: &Location| {
         cluster_backup::every(&machine.backup_every).context("--backup-every")?;
-        let folder = folder.clone().absolute().context("--backup-dir")?;
-        let s3 = match folder {
-            Location::File(ref path) => {
-                let file = path.ancestors().find(|it| it.is_file());
-                ensure!(file.is_none(), "--backup-dir: {} cannot be a directory", path.display());
-                Variables::new()
-            }
-            Location::Object { .. } => {
-                let all = cluster_backup::variables();
-                ensure!(
-                    !all.contains_key("AWS_SESSION_TOKEN"),
-                    "--backup-dir needs lasting credentials: those with AWS_SESSION_TOKEN expire"
-                );
-                all
-            }
-        };
-        let every = machine.backup_every.clone();
+        let ((folder, s3), every) =
+            (destination("--backup-dir", folder)?, machine.backup_every.clone());
         anyhow::Ok(Schedule { folder, s3, every, keep: machine.backup_keep })
+    };
+    let archive = |folder: &Location| {
+        let (folder, s3) = destination("--archive-dir", folder)?;
+        anyhow::Ok(Archive { folder, s3, keep: machine.archive_keep.clone() })
     };
     let dashed = |flag: &String| format!("--{}", flag.trim_start_matches('-'));
     let apiserver_args = machine.apiserver_arg.iter().map(dashed);
@@ -132,6 +137,7 @@ pub(super) fn control_plane(machine: &Machine) -> anyhow::Result<ControlPlane> {
         apiserver_args,
         ingress_ports: machine.ingress_ports,
         backup: machine.backup_dir.as_ref().map(schedule).transpose()?,
+        archive: machine.archive_dir.as_ref().map(archive).transpose()?,
         ..ControlPlane::default()
     })
 }
@@ -193,6 +199,13 @@ pub(super) fn for_new_machine(
     if own.public_interfaces.is_empty() {
         own.public_interfaces = found.public_interfaces;
     }
+    // This machine would otherwise prune the cluster's archive by a default.
+    let archive =
+        cluster.get(table::ARCHIVE).and_then(|it| serde_json::from_value(it.clone()).ok());
+    own.settings
+        .control_plane
+        .iter_mut()
+        .for_each(|it| complete_archive(machine, it, archive.as_ref()));
     let (set, typed) = (own.values(), typed(machine, own.values()));
     cluster.retain(|name, _| set.keys().chain(typed.keys()).all(|it| group(it) != group(name)));
     let scheduler = cluster.get(SCHEDULER).and_then(|it| File::of(it)?.text);
@@ -225,9 +238,14 @@ pub(super) fn of_backup(
     });
     let handover: Handover = serde_json::from_str(text).context(handover::NAME)?;
     handover.warn_of_differences();
-    let Handover { mut values, mut left_out, backups_to, .. } = handover;
+    let Handover { mut values, mut left_out, backups_to, archived_to, .. } = handover;
     if let Some(folder) = backups_to {
         warn_not_resumed(machine, &folder);
+    }
+    if let Some(folder) = archived_to.filter(|_| machine.archive_dir.is_none()) {
+        say(format_args!(
+            "[restore] the archive in {folder} is not resumed: see `kijabi settings set --archive-dir`"
+        ));
     }
     let mut files = Configuration::new(backup, settings.clone());
     files.scheduler = saved.text(SCHEDULER_FILE).map(str::to_owned);
@@ -295,6 +313,8 @@ pub(super) async fn edits(
             new.keep = api::until_done(async || retention::for_untyped(data, given).await).await?;
         }
     }
+    let archive = now.settings.control_plane.as_ref().and_then(|it| it.archive.as_ref());
+    complete_archive(&machine, &mut plane, archive);
     (settings.cluster, settings.control_plane) = (cluster, Some(plane));
     let other = address.and_then(|given| given.iter().find(|it| own.iter().all(|own| own != *it)));
     settings.node_ip = other.unwrap_or(now.settings.node_ip);
@@ -315,8 +335,25 @@ pub(super) fn complete_schedule(
     if !is_typed("backup-keep") {
         new.keep = old.keep;
     }
-    if new.folder == old.folder && !new.s3.contains_key("AWS_ACCESS_KEY_ID") {
-        new.s3 = old.s3.clone().into_iter().chain(new.s3.clone()).collect();
+    if new.folder == old.folder {
+        keep_credentials(&mut new.s3, &old.s3);
+    }
+}
+
+/// The same for an archive.
+fn complete_archive(machine: &Machine, plane: &mut ControlPlane, old: Option<&Archive>) {
+    let Some((new, old)) = plane.archive.as_mut().zip(old) else { return };
+    if machine.given.iter().all(|it| it != "archive-keep") {
+        new.keep.clone_from(&old.keep);
+    }
+    if new.folder == old.folder {
+        keep_credentials(&mut new.s3, &old.s3);
+    }
+}
+
+fn keep_credentials(new: &mut Variables, old: &Variables) {
+    if !new.contains_key("AWS_ACCESS_KEY_ID") {
+        *new = old.clone().into_iter().chain(new.clone()).collect();
     }
 }
 

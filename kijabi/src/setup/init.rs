@@ -6,6 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::Node;
+use kijabi_bucket::Location;
 use kijabi_common::clock;
 use kijabi_common::ip::Dual;
 use kijabi_credentials::BootstrapToken;
@@ -22,7 +23,6 @@ use crate::cluster::{bootstrap_token, discovery, kubeadm, level};
 use crate::machine::address;
 use crate::machine::api::{ready, until, wait_for_api};
 use crate::machine::applied::Applied;
-use crate::machine::backup_location::Location;
 use crate::machine::configuration::Configuration;
 use crate::machine::ingress::IngressPorts;
 use crate::machine::node_flags::CONTROL_PLANE_TAINT;
@@ -155,10 +155,11 @@ pub(super) async fn publish(
 async fn dry_run(args: &flags::Init) -> anyhow::Result<()> {
     let data = &args.machine.data.data_dir;
     let backup = match &args.from_backup {
-        Some(Location::File(file)) => Some(file.as_path()),
-        Some(Location::Object { .. }) => bail!("--dry-run needs the backup as a local file"),
+        Some(Location::File(file)) if !file.is_dir() => Some(file.as_path()),
+        Some(_) => bail!("--dry-run needs the backup as a local file"),
         None => None,
     };
+    args.moment.refuse("the backup")?;
     let old = takeover::find(args)?;
     if Settings::load(data)?.is_some() {
         return repeat(args, data, old.as_ref(), backup).await;
@@ -258,7 +259,7 @@ fn check_detector(args: &flags::Init, plane: &ControlPlane) -> anyhow::Result<()
 /// Fills the data directory, unless an earlier run has, and returns the machine's settings.
 async fn prepare(args: &flags::Init, data: &Path) -> anyhow::Result<Settings> {
     let old = takeover::find(args)?;
-    let backup = cluster_backup::fetch(args.from_backup.as_ref(), data).await?;
+    let backup = cluster_backup::fetch(args.from_backup.as_ref(), args.moment, data).await?;
     let (old, backup) = (old.as_ref(), backup.as_deref());
     if Settings::load(data)?.is_some() {
         repeat(args, data, old, backup).await?;

@@ -319,6 +319,10 @@ async fn examine(args: &flags::Join, data: &Path) -> anyhow::Result<Examined> {
     } else {
         let backs_up = args.machine.backup_dir.is_some();
         ensure!(!backs_up, "--backup-dir is for machines of the control plane");
+        ensure!(
+            machine.archive_dir.is_none(),
+            "--archive-dir is for machines of the control plane"
+        );
         let has_flags = !args.machine.apiserver_arg.is_empty();
         ensure!(!has_flags, "--apiserver-arg is for machines of the control plane");
         ensure!(machine.etcd_arg.is_empty(), "--etcd-arg is for machines of the control plane");

@@ -39,7 +39,7 @@ enum Command {
     Kv(Box<kv::Kv>),
     /// Show the state of a standby store, or promote it.
     Standby(Box<standby::Standby>),
-    /// Save, inspect and restore snapshots of a store.
+    /// Save, inspect and restore snapshots and archives of a store.
     #[command(subcommand)]
     Backup(Backup),
     /// Create a store member from a snapshot or a stopped member of etcd.
@@ -56,10 +56,14 @@ enum Command {
 enum Backup {
     /// Save a snapshot of a running member.
     Save(flags::Save),
-    /// Print hash, revision, keys and size of a snapshot.
+    /// Keep every revision of a running etcd or Kijabi, so that any moment can be restored.
+    Archive(flags::Archive),
+    /// Print hash, revision, keys and size of a snapshot, or verify an archive.
     Status(flags::Status),
-    /// Create a member of a new cluster from a snapshot.
+    /// Create a member of a new cluster from a snapshot, or from a moment of an archive.
     Restore(flags::Restore),
+    /// Find the revisions of an archive that have deleted a key, or keys of a range.
+    Deletions(flags::Deletions),
     /// Print the hash of the keys of a snapshot, or of running members.
     Hash(flags::Hash),
 }
@@ -105,6 +109,8 @@ fn run(cli: Cli, version: &str) -> anyhow::Result<()> {
         Command::Kv(args) => kv::run(&args),
         Command::Standby(args) => standby::run(&args),
         Command::Backup(Backup::Save(args)) => backup::save(&args),
+        Command::Backup(Backup::Archive(args)) => backup::run_archiver(args),
+        Command::Backup(Backup::Deletions(args)) => backup::archive::deletions(&args),
         Command::Backup(Backup::Status(args)) => backup::status(&args),
         Command::Backup(Backup::Restore(args)) => backup::restore(&args),
         Command::Backup(Backup::Hash(args)) => backup::hash(args),

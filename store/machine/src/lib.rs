@@ -31,6 +31,8 @@ pub use auth::{Auth, AuthError, AuthEvent, Caller, PasswordHash, auth_rows};
 pub use error::Error;
 pub use id::LeaseId;
 pub use machine::{Machine, Settings};
+#[doc(hidden)]
+pub use mvcc::KeySize;
 pub use mvcc::{
     History, HistoryLimit, KeyRange, PreviousPlan, RangePlan, Row, is_record_head, read_history,
     record_bytes_of_head, record_head, record_of_head,

@@ -33,3 +33,5 @@ pub use member::{Member, StartError, Troubles, Vitals};
 pub use member::{embed, memory, notify, takeover};
 pub use serve::front;
 pub use telemetry::logging;
+#[doc(hidden)]
+pub use telemetry::usage;

@@ -6,9 +6,9 @@ use http::Uri;
 use kijabi_machine::Version;
 use kijabi_proto::etcdserverpb::StatusResponse;
 use kijabi_server::Config;
+use kijabi_source::{self as source, CALL_TIMEOUT, Source};
 
 use crate::error::Error;
-use crate::source::{self, CALL_TIMEOUT, Source};
 
 const OLDEST: Version = Version { major: 3, minor: 4 };
 

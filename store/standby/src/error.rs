@@ -1,8 +1,7 @@
 //! Why following or a step of a promotion failed, by what has to happen next.
 
 use kijabi_server::standby::ReplicaError;
-
-use crate::source;
+use kijabi_source as source;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {

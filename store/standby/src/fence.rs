@@ -7,11 +7,11 @@ use kijabi_base::clock;
 use kijabi_proto::etcdserverpb::alarm_request::AlarmAction;
 use kijabi_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use kijabi_proto::standby::{FenceRequest, FenceResponse, Promotion};
+use kijabi_source::{self as source, Link};
 use tonic::Code;
 
 use crate::error::Error;
 use crate::leader::Leader;
-use crate::source::{self, Link};
 
 /// How long the source's members are tried, which covers an election.
 const PATIENCE: Duration = Duration::from_secs(5);

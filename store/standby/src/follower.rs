@@ -7,13 +7,13 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use kijabi_server::Config;
 use kijabi_server::standby::{Call, Follower, Replica};
+use kijabi_source::Source;
 use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::leader::Leader;
 use crate::metrics::Metrics;
 use crate::promote::Promoter;
-use crate::source::Source;
 use crate::{check, follow};
 
 /// Calls that are answered at once, so that a long step does not hold up the status.

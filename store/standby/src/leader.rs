@@ -11,10 +11,10 @@ use kijabi_machine::standby::UNKNOWN_TTL_SECONDS;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{Position, Progress, Record};
 use kijabi_server::standby::Replica;
+use kijabi_source::{Head, Link, Source};
 use parking_lot::Mutex;
 
 use crate::error::Error;
-use crate::source::{Head, Link, Source};
 
 /// How long the copy may stand still while something waits for it.
 const STANDSTILL_MAX: Duration = Duration::from_secs(30);

@@ -2,7 +2,7 @@
 //! an operator's command. docs/design/standby.md has the safety argument.
 //!
 //! Everything here runs on the standby's leader. The role and its commands are in the state
-//! machine. `source` only reads a store, and knows nothing of the standby.
+//! machine.
 
 mod check;
 mod error;
@@ -12,7 +12,6 @@ mod follower;
 mod leader;
 mod metrics;
 mod promote;
-mod source;
 mod state;
 
 use std::sync::Arc;
@@ -28,6 +27,6 @@ pub async fn start(config: Config, options: Options) -> Result<Member, StartErro
     if options.standby.endpoints.is_empty() {
         return Member::start_with(config, options).await;
     }
-    let follower = Arc::new(follower::Standby(source::Source::new(&options.standby)));
+    let follower = Arc::new(follower::Standby(kijabi_source::Source::new(&options.standby)));
     Member::start_standby(config, options, follower).await
 }

@@ -42,6 +42,7 @@ SAMPLES = {
     "kubelet-port": ("10270", "10280"),
     "local-api-port": ("6470", "6480"),
     "backup-dir": ("/run/one", "/run/two"),
+    "archive-dir": ("/run/archive1", "/run/archive2"),
     "pod-network-mtu": ("1370", "1380"),
     "ignore-host-firewall": ("", None),
     "reserved-ports": ("27", "28"),
@@ -113,7 +114,7 @@ def test_a_join_a_change_and_a_restore(cluster, table):
         assert (before[row["name"]] == joined[row["name"]]) == (row in shared), row
     assert "[settings] unchanged" in first.run(first.setup_command(f"kijabi init {flags(table, 0)}"))
     first.run(f"kijabi backup cluster {(backup := cluster.lan.directory / 'backup.tar')}")
-    restored = [it for it in shared if it["name"] != "backup-dir"]
+    restored = [it for it in shared if it["name"] not in ("backup-dir", "archive-dir")]
     backed_up = saved(first, restored)
 
     for row in (it for it in table if it["fixed"]):
@@ -141,6 +142,8 @@ def test_a_join_a_change_and_a_restore(cluster, table):
 
 @long
 def test_an_upgrade_and_its_rollback(cluster, table, releases):  # noqa: F811
+    # The earlier release has no archive.
+    table = [it for it in table if it["name"] != "archive-dir"]
     (old, new), (first, second) = releases, found(cluster, table)
     second.file("inherited/token-auth-file").write_text("own,guest,1\n")
     second.restart()
@@ -165,6 +168,8 @@ def test_an_upgrade_and_its_rollback(cluster, table, releases):  # noqa: F811
 
     if is_older:
         assert "upgrade --finish" in first.attempt("kijabi settings set --apiserver-arg profiling=false")[1]
+    if "--archive-dir" not in first.run(f"{old} init --help"):
+        assert "upgrade --finish" in first.attempt("kijabi settings set --archive-dir /run/archive")[1]
     first.run(
         f"kijabi settings set {flags([it for it in table if it['scope'] == 'cluster' and not it['fixed']], 1)}"
     )

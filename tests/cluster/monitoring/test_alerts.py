@@ -59,6 +59,34 @@ def test_each_alert_fires_for_its_cause_alone():
         lab.run("promtool", "test", "rules", servers.file("tests.json", tests))
 
 
+def test_each_alert_of_an_archive_fires_for_its_cause_alone():
+    def case(name, values, alerts):
+        series = {
+            "lag_seconds": "4x70",
+            "failing": "0x70",
+            "last_gap_timestamp_seconds": "0x70",
+            name: values,
+        }
+        check = {
+            "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
+            "eval_time": "70m",
+            "exp_samples": [{"labels": f'{{alertname="KijabiArchive{it}"}}', "value": 1} for it in alerts],
+        }
+        inputs = [{"series": f'kijabi_archive_{it}{{job="a"}}', "values": series[it]} for it in series]
+        return {"interval": "1m", "input_series": inputs, "promql_expr_test": [check]}
+
+    cases = [
+        ("lag_seconds", "4x60 90 4x9", []),
+        ("lag_seconds", "4x60 90x9", ["Lagging"]),
+        ("lag_seconds", "4x50", ["Missing"]),
+        ("failing", "0x50 1x19", ["Failing"]),
+        ("last_gap_timestamp_seconds", "0x50 3000x19", ["Gap"]),
+    ]
+    tests = {"rule_files": [str(EXAMPLES / "archive-rules.yaml")], "tests": [case(*it) for it in cases]}
+    with Servers() as servers:
+        lab.run("promtool", "test", "rules", servers.file("tests.json", tests))
+
+
 def test_the_quorum_alerts_fire_when_masters_are_cut_off(tmp_path):
     with private_lab("q", 3, f"--backup-dir={tmp_path}", workers=0) as own, Servers() as servers:
         own.on("lan", "ip link set lo up")

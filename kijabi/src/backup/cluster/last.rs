@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use kijabi_bucket::Location;
 use serde::{Deserialize, Serialize};
 
 use super::BackupRunner;
 use super::schedule::default_schedule;
-use crate::machine::backup_location::Location;
 use crate::machine::settings::Settings;
 
 const FILE: &str = "backup.last";

@@ -4,11 +4,11 @@
 //! kubeconfigs, node certificates and tokens stay valid. Other credentials are reissued from these.
 
 mod archive;
-mod bucket;
+pub(crate) mod archiver;
 mod history;
 mod last;
 pub(crate) mod legacy;
-mod listing;
+mod moment;
 pub(crate) mod node_marks;
 pub(crate) mod original;
 mod readable;
@@ -20,7 +20,6 @@ pub(crate) mod setting;
 pub(crate) mod shared;
 mod staging;
 pub(crate) mod stopped;
-mod transport;
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -30,25 +29,24 @@ use anyhow::Context as _;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
+use kijabi_bucket::{Bucket, Location, Variables, variables};
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_server::backup::{Endpoint, FileStatus, HashCheck, Import, NewMember, Restored, Source};
+use kijabi_store::backup::flags::Moment;
 use kube::api::{DeleteParams, ListParams};
 use kube::{Api, Client};
 
 use self::archive::Contents;
-use self::bucket::Bucket;
 use crate::cli::machine as flags;
 use crate::cluster::access::Access;
 use crate::cluster::handover::{self, Handover};
 use crate::cluster::key_sync;
 use crate::cluster::store::Client as StoreClient;
-use crate::machine::backup_location::{Location, SCHEME, Variables};
 use crate::machine::settings::Settings;
 use crate::machine::{components, key_files, layout, lock, sealed, table};
 use crate::process::say;
 
 pub(crate) use archive::{Description, describe, is_backup, verify};
-pub(crate) use bucket::variables;
 pub(crate) use last::LastBackup;
 pub(crate) use schedule::{BackupRunner, every};
 pub(crate) use staging::{commit_staged, reject_leftovers, replace_store, staged};
@@ -108,8 +106,7 @@ async fn save_as(
         anyhow::Ok((settings, lock::hold_file(&wanted, "another backup is in progress")?))
     });
     let (settings, _held) = prepared.await.context("the settings' reader panicked")??;
-    let plane = settings.control_plane.as_ref();
-    let plane = plane.context("run this on a control plane machine")?;
+    settings.plane()?;
     // First, so that it has nothing that the snapshot lacks.
     let _history = history::Dump::make(data, &data.join(SNAPSHOT)).await;
     let keys = sealed::read_files(&data.join(layout::PKI_DIR))?;
@@ -128,9 +125,7 @@ async fn save_as(
         let _ = std::fs::remove_file(&snapshot);
         return Err(error);
     }
-    let names = plane.cert_extra_sans.clone();
-    let mut description = Description::new(&settings.node_name, settings.cluster.clone(), names);
-    description.api_servers = original::api_servers(data, &settings, plane.bind_port);
+    let mut description = description(data, &settings)?;
     description.owner = owner;
     let file = match to {
         Location::File(file) => file.clone(),
@@ -167,7 +162,7 @@ async fn with_schedules(data: &Path, given: &Variables) -> Variables {
 }
 
 async fn abort_upload(data: &Path, variables: &Variables) {
-    if let Err(error) = bucket::abort_unfinished(&data.join(JOURNAL), variables).await {
+    if let Err(error) = kijabi_bucket::abort_unfinished(&data.join(JOURNAL), variables).await {
         tracing::warn!("cannot abort the upload of an unfinished backup: {error:#}");
     }
 }
@@ -203,6 +198,14 @@ async fn save_store(data: &Path) -> anyhow::Result<(PathBuf, FileStatus)> {
     Ok((snapshot, saved.status))
 }
 
+fn description(data: &Path, settings: &Settings) -> anyhow::Result<Description> {
+    let (plane, cluster) = (settings.plane()?, settings.cluster.clone());
+    let mut description =
+        Description::new(&settings.node_name, cluster, plane.cert_extra_sans.clone());
+    description.api_servers = original::api_servers(data, settings, plane.bind_port);
+    Ok(description)
+}
+
 fn pack(
     data: &Path,
     description: Description,
@@ -210,6 +213,11 @@ fn pack(
     snapshot: &Path,
     to: &Path,
 ) -> anyhow::Result<()> {
+    archive::write(to, &Contents { description, files: files(data, keys)? }, snapshot)
+}
+
+/// The keys and the settings, by their names in a backup.
+fn files(data: &Path, keys: key_files::Files) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
     let files = keys.into_iter().map(|(name, bytes)| (format!("pki/{name}"), bytes));
     let settings = [components::FILE, components::SCHEDULER_FILE].into_iter().filter_map(|name| {
         let text = kijabi_common::config_text::read(data.join(name)).ok()?;
@@ -221,13 +229,15 @@ fn pack(
     // A restore elsewhere must not write among the original's backups.
     handover.backups_to = setting::of(&handover.values)?.map(|it| it.folder.to_string());
     handover.left_out.extend(handover.values.remove_entry(table::BACKUP).map(|it| it.0));
+    let archive = handover.values.remove(table::ARCHIVE);
+    handover.archived_to = archive.and_then(|it| Some(it.get("folder")?.as_str()?.to_owned()));
     if let Some(document) = &mut handover.document {
         document.values.remove(table::BACKUP);
+        document.values.remove(table::ARCHIVE);
     }
     let handover = serde_json::to_vec_pretty(&handover)?;
     anyhow::ensure!(handover.len() as u64 <= archive::TEXT_BYTES_MAX, "the settings are too large");
-    let files = files.chain(settings).chain([(handover::NAME.to_owned(), handover)]).collect();
-    archive::write(to, &Contents { description, files }, snapshot)
+    Ok(files.chain(settings).chain([(handover::NAME.to_owned(), handover)]).collect())
 }
 
 /// A local backup file, possibly a temporary download.
@@ -254,15 +264,27 @@ impl Drop for Fetched {
     }
 }
 
-/// Downloads the backup into the data directory, unless it is local.
-pub(crate) async fn fetch(from: Option<&Location>, data: &Path) -> anyhow::Result<Option<Fetched>> {
+/// Downloads the backup into the data directory, unless it is local. Of an archive, it makes the
+/// backup of a moment there.
+pub(crate) async fn fetch(
+    from: Option<&Location>,
+    moment: Moment,
+    data: &Path,
+) -> anyhow::Result<Option<Fetched>> {
+    let Some(from) = from else { return moment::without_backup(moment).map(|()| None) };
+    let copy = || Fetched { path: data.join(DOWNLOAD), is_copy: true };
+    if let Some(archive) = moment::archive_at(from).await? {
+        let fetched = copy();
+        moment::write(&archive, moment, data, &fetched).await?;
+        return Ok(Some(fetched));
+    }
+    moment.refuse(from)?;
     match from {
-        None => Ok(None),
-        Some(Location::File(path)) => Ok(Some(Fetched { path: path.clone(), is_copy: false })),
-        Some(Location::Object { bucket, key }) => {
-            let fetched = Fetched { path: data.join(DOWNLOAD), is_copy: true };
+        Location::File(path) => Ok(Some(Fetched { path: path.clone(), is_copy: false })),
+        Location::Object { bucket, key } => {
+            let fetched = copy();
             let got = async { Bucket::open(bucket, &variables())?.get(key, &fetched).await };
-            got.await.with_context(|| format!("cannot read {SCHEME}{bucket}/{key}"))?;
+            got.await.with_context(|| format!("cannot read {from}"))?;
             Ok(Some(fetched))
         }
     }

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
+use kijabi_bucket::Variables;
 use kijabi_client::time;
 use kube::{Api, Client};
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,6 @@ use super::every;
 use super::schedule::LEASE;
 use crate::cluster::access::Access;
 use crate::cluster::store::Client as StoreClient;
-use crate::machine::backup_location::Variables;
 use crate::machine::settings::Schedule;
 
 pub(super) const KEY: &str = "/kijabi/backup";

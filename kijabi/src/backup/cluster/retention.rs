@@ -5,11 +5,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kijabi_bucket::Location;
 use kijabi_common::tasks;
 
 use crate::cluster::access::Access;
 use crate::cluster::store::Client as StoreClient;
-use crate::machine::backup_location::Location;
 use crate::machine::settings::Schedule;
 
 /// Followed by the destination.

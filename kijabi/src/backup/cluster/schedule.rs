@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::{Namespace, ObjectReference};
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::civil::DateTime;
 use k8s_openapi::jiff::tz::TimeZone;
+use kijabi_bucket::{Folder, Location, Variables};
 use kijabi_client::election::Election;
 use kijabi_client::events::{EventApi, EventType, Note, Recorder};
 use kijabi_client::time;
@@ -20,18 +21,19 @@ use kijabi_common::tasks::Shutdown;
 use kube::{Api, Client};
 use prometheus::{IntCounter, IntGauge};
 
-use super::{LastBackup, record, setting};
+use super::{LastBackup, archive, record, setting};
 use crate::cluster::access::Access;
 use crate::cluster::bootstrap_token;
 use crate::cluster::store::Client as StoreClient;
 use crate::machine::api;
-use crate::machine::backup_location::{Location, Variables};
 use crate::machine::settings::Schedule;
 
 /// The Lease of the machine that makes backups.
 pub(super) const LEASE: &str = "kijabi-backup";
 /// Names of the files, with their time in UTC.
 const NAME: &str = "cluster-%Y%m%dT%H%M%SZ.tar";
+/// A backup's description ends well before this.
+const HEAD_BYTES: usize = 64 << 10;
 /// The maximum delay before a failed backup is retried.
 const RETRY_MAX: Duration = Duration::from_secs(300);
 /// How far the clock of another machine that writes there may be ahead.
@@ -204,7 +206,7 @@ impl BackupRunner {
         }
         for (_, old) in all.iter().skip(self.keep) {
             // Deletion may be forbidden, for example by an object lock; the backup still succeeded.
-            if let Err(error) = self.schedule.folder.join(old).remove(&self.schedule.s3).await {
+            if let Err(error) = self.folder()?.remove(old).await {
                 tracing::warn!("cannot remove an old backup: {error:#}");
             }
         }
@@ -221,12 +223,16 @@ impl BackupRunner {
         Ok(format!("{}/{id:x}", system.metadata.uid.context("kube-system has no uid")?))
     }
 
+    fn folder(&self) -> anyhow::Result<Folder> {
+        Folder::open(&self.schedule.folder, &self.schedule.s3)
+    }
+
     /// Another cluster may have saved a backup in this second, or with a clock that is ahead.
     async fn free_name(&self) -> anyhow::Result<String> {
-        let taken = self.schedule.folder.list(&self.schedule.s3).await?;
+        let taken = self.folder()?.list().await?;
         loop {
             let name = time::now().strftime(NAME).to_string();
-            if !taken.contains(&name) {
+            if taken.iter().all(|it| it.0 != name) {
                 return Ok(name);
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -248,12 +254,14 @@ impl BackupRunner {
             && let Some((time, name)) = found.pop()
         {
             let file = self.schedule.folder.join(&name);
-            let is_own = match file.owner(&self.schedule.s3).await {
+            let is_own = match self.folder()?.read(&name, HEAD_BYTES).await {
                 // Another machine's local backups may be on the same mount.
-                Ok(named) => named.is_some_and(|(cluster, machine)| {
-                    cluster == owner
-                        && (machine == self.node_name || !is_local(&self.schedule, &self.data))
-                }),
+                Ok(head) => {
+                    head.as_deref().and_then(archive::owner).is_some_and(|(cluster, machine)| {
+                        cluster == owner
+                            && (machine == self.node_name || !is_local(&self.schedule, &self.data))
+                    })
+                }
                 Err(error) => {
                     tracing::warn!(%file, "cannot tell whose backup this is: {error:#}");
                     // With write-only credentials, a backup would otherwise always be due.
@@ -275,8 +283,9 @@ impl BackupRunner {
 
     /// The times and names of all clusters' backups at the destination, oldest first.
     async fn found(&self) -> anyhow::Result<Vec<(Timestamp, String)>> {
-        let names = self.schedule.folder.list(&self.schedule.s3).await?.into_iter();
-        let mut found: Vec<_> = names.filter_map(|name| Some((time_of(&name)?, name))).collect();
+        let names = self.folder()?.list().await?.into_iter();
+        let mut found: Vec<_> =
+            names.filter_map(|(name, _)| Some((time_of(&name)?, name))).collect();
         // Future-dated backups would count as the newest, and displace all later ones.
         let latest = time::now().as_second() + CLOCK_SKEW_SECONDS;
         found.retain(|(made, _)| made.as_second() <= latest);

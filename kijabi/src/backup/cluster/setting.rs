@@ -164,7 +164,7 @@ pub(crate) fn longest(first: Option<Schedule>, second: Option<Schedule>) -> Opti
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::backup_location::Variables;
+    use kijabi_bucket::Variables;
 
     /// From `FOLDER EVERY KEEP`, or `-` for none.
     fn schedule(text: &str) -> Option<Schedule> {

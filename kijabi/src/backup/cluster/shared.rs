@@ -9,7 +9,7 @@ use kijabi_common::tasks::Shutdown;
 use kube::Client;
 
 use super::schedule::{default_schedule, is_local};
-use super::{BackupRunner, bucket, legacy, record, retention, setting};
+use super::{BackupRunner, legacy, record, retention, setting};
 use crate::cluster::rollout::Slot;
 use crate::machine::applied::Applied;
 use crate::machine::settings::{Schedule, Settings};
@@ -105,7 +105,7 @@ impl Backups {
             // A store that is full needs its backups all the more.
             tracing::debug!("cannot record how many backups are kept: {error:#}");
         }
-        let lacks_files = schedule.as_ref().is_some_and(|it| !bucket::has_files(&it.s3));
+        let lacks_files = schedule.as_ref().is_some_and(|it| !kijabi_bucket::has_files(&it.s3));
         Ok(Duty { schedule, lacks_files })
     }
 }

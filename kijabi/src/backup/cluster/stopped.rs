@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{Description, SNAPSHOT, history, original, pack};
+use super::{SNAPSHOT, description, history, pack};
 use crate::machine::settings::Settings;
 use crate::machine::{layout, lock, sealed};
 
@@ -10,14 +10,12 @@ const NAME: &str = "given-up-%Y%m%dT%H%M%SZ.tar";
 
 /// Returns the file, which a reset leaves and no schedule prunes.
 pub(crate) async fn save(data: &Path, settings: &Settings) -> anyhow::Result<PathBuf> {
-    let (_held, plane, snapshot) = (lock::hold(data)?, settings.plane()?, data.join(SNAPSHOT));
+    let (_held, snapshot) = (lock::hold(data)?, data.join(SNAPSHOT));
+    let description = description(data, settings)?;
     let _history = history::Dump::make(data, &snapshot).await;
     let (store, to) = (data.join(layout::STORE_DIR), snapshot.clone());
     kijabi_common::tasks::blocking(move || kijabi_server::backup::export(&store, None, &to))
         .await??;
-    let names = plane.cert_extra_sans.clone();
-    let mut description = Description::new(&settings.node_name, settings.cluster.clone(), names);
-    description.api_servers = original::api_servers(data, settings, plane.bind_port);
     let folder = data.join("backups");
     std::fs::create_dir_all(&folder)?;
     let file = folder.join(kijabi_client::time::now().strftime(NAME).to_string());

@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use jiff::ToSpan as _;
+use kijabi_bucket::Location;
 use kijabi_model::cron::{self, Schedule};
 
 use super::ledger::{Ledger, Outcome};
 use crate::cli::machine::Machine;
-use crate::machine::backup_location::Location;
 
 const CRON: &str = "etcd-snapshot-schedule-cron";
 const DIRECTORY: &str = "etcd-snapshot-dir";

@@ -44,7 +44,7 @@ pub(crate) async fn drill(args: Drill, stop: Shutdown) -> anyhow::Result<()> {
     directory.prefix("kijabi-drill-").permissions(Permissions::from_mode(0o700));
     let directory = directory.tempdir_in(&args.work_dir).context("--work-dir")?;
     let file = tokio::select! {
-        file = backup::fetch(Some(&args.file), directory.path()) => file?.context("no file")?,
+        file = backup::fetch(Some(&args.file), args.moment, directory.path()) => file?.context("no file")?,
         () = stop.wait() => bail!("interrupted"),
     };
     let description = backup::describe(&file)?;

@@ -274,6 +274,7 @@ impl Report {
             self.machines.extend(machines::of_worker(data, nodes, &settings.node_name).await);
         }
         found.extend(reported::of_interfaces(&self.machines));
+        found.extend(reported::of_archives(&self.machines));
         found.extend(reported::of_paths(&self.machines, nodes));
         self.redundancy =
             self.store.as_ref().map(|it| redundancy::judge(it, &self.machines, found));

@@ -52,6 +52,18 @@ pub(super) fn of_interfaces(machines: &[Reporter]) -> Vec<Problem> {
     machines.iter().filter_map(problem).collect()
 }
 
+pub(super) fn of_archives(machines: &[Reporter]) -> Vec<Problem> {
+    let problem = |Reporter { name, report, .. }: &Reporter| {
+        let why = report.as_ref()?.archive.as_ref()?.replace(char::is_control, " ");
+        let (message, remedy) = (
+            format!("the archive fails on {name}: {why}"),
+            "check archive-dir in `kijabi settings`",
+        );
+        Some(Problem::new(Kind::Backup, Severity::Warning, message, remedy).on(name))
+    };
+    machines.iter().filter(|it| it.control_plane).filter_map(problem).collect()
+}
+
 fn named<'a>(nodes: &'a [Node], name: &str) -> Option<&'a Node> {
     nodes.iter().find(|it| it.metadata.name.as_deref() == Some(name))
 }

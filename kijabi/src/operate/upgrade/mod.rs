@@ -18,6 +18,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use futures::future::join_all;
 use http::Method;
 use k8s_openapi::api::core::v1::Node;
+use kijabi_bucket::Location;
 use kijabi_common::clock;
 use kijabi_common::tasks::Shutdown;
 use kube::api::ListParams;
@@ -29,7 +30,6 @@ use self::remote::Remote;
 use crate::backup::cluster as backup;
 use crate::cli::upgrade::{self as flags, Upgrade};
 use crate::machine::api;
-use crate::machine::backup_location::Location;
 use crate::machine::settings::Settings;
 use crate::process::say;
 use crate::program::previous::Previous;
@@ -263,7 +263,7 @@ async fn back_up(args: &Upgrade, data: &Path) -> anyhow::Result<()> {
     }
     let usual = directory.join(now.strftime("before-upgrade-%Y%m%dT%H%M%SZ.tar").to_string());
     let to = args.backup.clone().unwrap_or(Location::File(usual));
-    backup::save(data, &to, &backup::variables()).await?;
+    backup::save(data, &to, &kijabi_bucket::variables()).await?;
     say(format_args!("[upgrade] saved the backup {to}"));
     Ok(())
 }

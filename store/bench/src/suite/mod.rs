@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! store.rs, loads.rs, disk.rs      the store's sections; those of a cluster come from `Kubernetes`
-//! standby.rs                       a further one, with etcd as the source
+//! standby.rs, archive.rs           further ones, with etcd as the source
 //! store_alone.rs                   `bench store`, which runs only the first of them
 //! sweeps/                          a further one, which `bench compare` runs alone
 //! peers.rs, hardware.rs            the programs that are found; the machine and its disk
@@ -11,6 +11,7 @@
 //! html.rs, diff.rs                 the report; the comparison of two results
 //! ```
 
+mod archive;
 mod diff;
 mod disk;
 mod hardware;
@@ -19,6 +20,7 @@ mod loads;
 mod peers;
 mod regression;
 mod results;
+mod single;
 mod standby;
 mod store;
 mod store_alone;
@@ -86,7 +88,7 @@ pub struct Options {
     /// given more than once.
     #[arg(long, value_name = "TEXT", value_parser = loads::filter)]
     loads: Vec<String>,
-    /// Shrink the sections `loads`, `disk`, `lists` and `standby` to this share of their sizes.
+    /// Shrink the sections `loads`, `disk`, `lists`, `standby` and `archive` to this share of their sizes.
     #[arg(long, value_name = "PERCENT", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub load_size: u32,
     /// How long each load of store, ingress and DNS is measured; half of it in the section `loads`.
@@ -139,6 +141,8 @@ pub enum Section {
     Sweeps,
     /// A standby of etcd: catching up, lag, cost to the source, seeding and a move.
     Standby,
+    /// Replaying an archive, the archiver's memory, and the cost of `kv top`.
+    Archive,
 }
 
 fn length(text: &str) -> Result<Duration, String> {
@@ -169,7 +173,7 @@ pub(crate) fn without_kubernetes(suite: clap::Command) -> clap::Command {
     suite
         .about("Measure the store beside etcd, and write a report")
         .mut_arg("sections", |it| {
-            let help = "The sections to run: store, loads, disk, sweeps or standby";
+            let help = "The sections to run: store, loads, disk, sweeps, standby or archive";
             it.default_value("store,loads,disk").hide_possible_values(true).help(help)
         })
         .mut_args(|it| match it.get_id().as_str() {
@@ -211,12 +215,17 @@ pub(crate) async fn run(
     let is_of_store = |it: &Section| {
         matches!(
             it,
-            Section::Store | Section::Loads | Section::Disk | Section::Sweeps | Section::Standby
+            Section::Store
+                | Section::Loads
+                | Section::Disk
+                | Section::Sweeps
+                | Section::Standby
+                | Section::Archive
         )
     };
     anyhow::ensure!(
         kubernetes.is_some() || options.sections.iter().all(is_of_store),
-        "this program has only the sections store, loads, disk, sweeps and standby; `kijabi` has all"
+        "this program has only the sections store, loads, disk, sweeps, standby and archive; `kijabi` has all"
     );
     let mut run = Run { kubernetes, ..Run::new(options, common)? };
     if is_remote {
@@ -255,7 +264,10 @@ fn warn_of_unused_flags(options: &Options, is_remote: bool) {
         ("rounds", is_remote || options.sections != [Section::Loads]),
         ("loads", has(Section::Loads)),
         ("load-rounds", has(Section::Loads)),
-        ("load-size", has_loads || has(Section::Lists) || has(Section::Standby)),
+        (
+            "load-size",
+            has_loads || [Section::Lists, Section::Standby, Section::Archive].into_iter().any(has),
+        ),
         ("nodes", has_cluster),
         ("applications", has_cluster),
         ("kubernetes-rounds", has_kubernetes && options.previous.is_none()),
@@ -263,7 +275,9 @@ fn warn_of_unused_flags(options: &Options, is_remote: bool) {
             "each",
             has_store
                 || has_loads
-                || [Section::Ingress, Section::Dns, Section::Standby].into_iter().any(has),
+                || [Section::Ingress, Section::Dns, Section::Standby, Section::Archive]
+                    .into_iter()
+                    .any(has),
         ),
     ] {
         if !applies && unused_flags::is_given(flag) {
@@ -327,6 +341,7 @@ impl<'a> Run<'a> {
                 Section::Disk => self.disk().await,
                 Section::Sweeps => self.sweeps().await?,
                 Section::Standby => self.standby().await,
+                Section::Archive => self.archive().await,
                 Section::Cluster
                 | Section::Lists
                 | Section::Growth

@@ -30,7 +30,14 @@ impl Run<'_> {
     pub(super) async fn name_missing_peers(&mut self) {
         for &section in &self.options.sections {
             let names: &[&str] = match (section, self.kubernetes) {
-                (Section::Store | Section::Loads | Section::Disk | Section::Sweeps, _) => &["etcd"],
+                (
+                    Section::Store
+                    | Section::Loads
+                    | Section::Disk
+                    | Section::Sweeps
+                    | Section::Archive,
+                    _,
+                ) => &["etcd"],
                 (Section::Standby, _) => &["etcd", "etcdctl"],
                 (_, Some(kubernetes)) => kubernetes.peers(self.options, section),
                 (_, None) => &[],

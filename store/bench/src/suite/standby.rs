@@ -6,31 +6,25 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use futures::TryStreamExt as _;
 use kijabi_common::clock;
-use rand::{RngCore as _, SeedableRng as _};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 
 use super::Run;
 use super::results::{Sample, Side};
+use super::single::{MANY_PUTS, fill, in_time};
 use crate::load::latency::Latencies;
 use crate::load::probe::Probe;
 use crate::load::usage::status_kib;
-use crate::load::{self, Bench, Common, Report};
 use crate::servers::{Cluster, Program, Settings};
 
-const MANY_PUTS: &str = "put --clients=1000 --conns=100";
 /// The revisions to catch up, and the larger store, at full size.
 const BACKLOG: usize = 20_000;
 const LARGE_MB: usize = 1_000;
 const SMALL_MB: usize = 10;
 const SMALL_VALUE_BYTES: usize = 256;
 const VALUE_BYTES: usize = 100_000;
-const WRITES_IN_FLIGHT_MAX: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// For one turn.
-const TIMEOUT: Duration = Duration::from_secs(900);
 
 impl Run<'_> {
     pub(super) async fn standby(&mut self) {
@@ -59,14 +53,6 @@ impl Run<'_> {
             )
             .await;
         }
-    }
-
-    fn scaled(&self, size: usize) -> usize {
-        size * self.options.load_size as usize / 100
-    }
-
-    async fn single(&self, program: &Program) -> anyhow::Result<Cluster> {
-        Cluster::start(program, self.data.path(), Settings::of(1)).await
     }
 
     /// Returns once it has a copy.
@@ -154,28 +140,6 @@ impl Run<'_> {
         ])
     }
 
-    async fn offer(&self, store: &Cluster, line: &str) -> anyhow::Result<Report> {
-        let (Bench { common, workload }, duration) =
-            (Bench::parse(line.split(' '))?, self.options.each);
-        let (endpoints, server_pid) = (store.endpoints(), store.pids());
-        let common = Common {
-            endpoints,
-            server_pid,
-            duration,
-            warm_up: duration / 4,
-            quiet: true,
-            ..common
-        };
-        let report =
-            load::measure_as(&Bench { common, workload }, &Default::default(), None).await?;
-        ensure!(
-            report.errors == 0 && report.operations > 0,
-            "`{line}` has failed: {:?}",
-            report.first_error
-        );
-        Ok(report)
-    }
-
     async fn seed_and_move(
         &self,
         etcd: &Program,
@@ -222,22 +186,6 @@ impl Run<'_> {
             Sample::cost("pause of writes in a planned move, ms", pause.as_secs_f64() * 1e3),
         ])
     }
-}
-
-async fn in_time<T>(turn: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    tokio::time::timeout(TIMEOUT, turn).await.with_context(|| format!("not done in {TIMEOUT:?}"))?
-}
-
-/// Puts so many keys, with values that do not compress.
-async fn fill(store: &Probe, keys: usize, value_bytes: usize) -> anyhow::Result<()> {
-    let put = |number: usize| {
-        let mut value = vec![0; value_bytes];
-        rand::rngs::SmallRng::seed_from_u64(number as u64).fill_bytes(&mut value);
-        store.write(0, format!("fill/{number}"), value)
-    };
-    futures::stream::iter((0..keys).map(Ok))
-        .try_for_each_concurrent(WRITES_IN_FLIGHT_MAX, put)
-        .await
 }
 
 /// The time from a write's acknowledgement until the copy serves it.

@@ -2,9 +2,13 @@
 //!
 //! Scripts parse the results, so those go to stdout in etcdutl's formats, and all else to stderr.
 
+pub mod archive;
+mod archiver;
 pub mod flags;
 mod offline;
 pub mod print;
+
+use std::path::Path;
 
 use anyhow::Context as _;
 use kijabi_server::backup::{
@@ -12,6 +16,7 @@ use kijabi_server::backup::{
 };
 use kijabi_store_flags::StoreFlags;
 
+pub use self::archiver::run as run_archiver;
 use self::flags::Format;
 use crate::runtime;
 
@@ -22,13 +27,16 @@ pub fn save(args: &flags::Save) -> anyhow::Result<()> {
 
 /// Runs `kijabi backup status`.
 pub fn status(args: &flags::Status) -> anyhow::Result<()> {
+    if let Some(location) = archive::location(&args.file)? {
+        return archive::status(&location, args.output.write_out);
+    }
     // The error's text includes its causes.
     let file = SnapshotFile::open(&args.file, HashCheck::IfThere);
     let file = file.map_err(|error| anyhow::anyhow!("{error}"))?;
     print::status(&file.status()?, args.output.write_out)
 }
 
-fn save_running(flags: &StoreFlags, to: &std::path::Path, format: Format) -> anyhow::Result<()> {
+fn save_running(flags: &StoreFlags, to: &Path, format: Format) -> anyhow::Result<()> {
     let [url] = &flags.endpoints[..] else {
         let all = flags.endpoints.join(" ");
         anyhow::bail!("snapshot must be requested to one selected node, not multiple [{all}]");
@@ -42,11 +50,20 @@ fn save_running(flags: &StoreFlags, to: &std::path::Path, format: Format) -> any
 
 /// Runs `kijabi backup restore`.
 pub fn restore(args: &flags::Restore) -> anyhow::Result<()> {
+    if let Some(location) = archive::location(&args.file)? {
+        return archive::restore(&location, args, restore_file);
+    }
     let file = args.file.display();
+    args.moment.refuse(&file)?;
+    anyhow::ensure!(args.snapshot.is_none(), "--snapshot needs an archive, and {file} is none");
     anyhow::ensure!(!args.file.is_dir(), "{file} is a directory: use kijabi import");
+    restore_file(args, &args.file)
+}
+
+fn restore_file(args: &flags::Restore, file: &Path) -> anyhow::Result<()> {
     let bump = args.bump_revision.unwrap_or(flags::BUMP);
     let mut member = args.target.member(bump, args.mark_compacted)?;
-    let import = Import { path: args.file.clone(), wal_dir: None, check: args.target.check() };
+    let import = Import { path: file.to_owned(), wal_dir: None, check: args.target.check() };
     // The restore checks the hash. Until then, a wrong one explains any other failure.
     let explain = |error: anyhow::Error| import.open().err().map_or(error, anyhow::Error::from);
     let unchecked = Import { check: HashCheck::Skipped, ..import.clone() };
@@ -54,14 +71,14 @@ pub fn restore(args: &flags::Restore) -> anyhow::Result<()> {
     // All members must reach the same revision, whenever each is restored.
     if args.bump_revision.is_none() && !member.initial_cluster.contains(',') {
         member.bump_revision =
-            store_bump(revision_of(&args.file).map_err(explain)?, kijabi_common::clock::wall_ms());
+            store_bump(revision_of(file).map_err(explain)?, kijabi_common::clock::wall_ms());
     }
     restored(&member.make_checked(&source, import.check)?, &member.data_dir, args.output.write_out)
 }
 
 /// How much to raise the revision of a snapshot so that it becomes the time in microseconds. No store
 /// writes that fast, so this is above all that earlier restores have reached, of whichever snapshot.
-pub fn bump_by_clock(snapshot: &std::path::Path) -> anyhow::Result<u64> {
+pub fn bump_by_clock(snapshot: &Path) -> anyhow::Result<u64> {
     Ok(bump_to(revision_of(snapshot)?, kijabi_common::clock::wall_ms().saturating_mul(1_000)))
 }
 
@@ -81,7 +98,7 @@ fn bump_to(revision: u64, target: u64) -> u64 {
     target.checked_sub(revision).filter(|bump| *bump > 0).unwrap_or(flags::BUMP)
 }
 
-fn revision_of(snapshot: &std::path::Path) -> anyhow::Result<u64> {
+fn revision_of(snapshot: &Path) -> anyhow::Result<u64> {
     Ok(SnapshotFile::open(snapshot, HashCheck::Skipped)?.revision()?.unsigned_abs())
 }
 
@@ -112,7 +129,7 @@ pub fn export(args: flags::Export) -> anyhow::Result<()> {
     save_running(&args.connection.flags, &args.file, format)
 }
 
-fn restored(restored: &Restored, data_dir: &std::path::Path, format: Format) -> anyhow::Result<()> {
+fn restored(restored: &Restored, data_dir: &Path, format: Format) -> anyhow::Result<()> {
     if let Some(torn) = &restored.torn {
         tracing::warn!(at = torn, "etcd's WAL ends with a partial record, as after a crash");
     }

@@ -88,7 +88,7 @@ fn table(heads: &[&str], rows: &[Vec<String>]) -> String {
 }
 
 /// Formats bytes in decimal units, with one decimal place below ten.
-fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     const UNITS: [&str; 6] = ["B", "kB", "MB", "GB", "TB", "PB"];
     if bytes < 10 {
         return format!("{bytes} B");

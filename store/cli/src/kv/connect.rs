@@ -57,6 +57,13 @@ impl Target {
     }
 }
 
+/// Fails without the role root, if logins are on. For etcd, which has no call of ours that would.
+pub(super) async fn check_root(connection: Connection) -> anyhow::Result<Connection> {
+    let link = kijabi_source::Link { url: "the store".to_owned(), connection };
+    link.check_rights().await?;
+    Ok(link.connection)
+}
+
 pub(super) async fn status(to: &Connection) -> Result<Response<pb::StatusResponse>, Status> {
     MaintenanceClient::new(to.channel()).status(to.request(pb::StatusRequest {})).await
 }

@@ -2,9 +2,11 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand, ValueEnum};
+use kijabi_server::usage::Grouping;
 use kijabi_store_flags::StoreFlags;
 
 #[derive(Args, Debug)]
@@ -63,6 +65,64 @@ pub(super) enum Command {
     },
     /// Print the state of each endpoint; fails if one is down, has no leader or has an alarm.
     Status,
+    /// Print the keys and bytes of each prefix; on Kijabi also those of old revisions.
+    Du(Groups),
+    /// Print the busiest clients and prefixes until interrupted; on etcd, only the writes by prefix.
+    Top(Top),
+}
+
+#[derive(Args, Debug)]
+pub(super) struct Groups {
+    /// Look only at the keys that begin with this.
+    #[arg(default_value = "", hide_default_value = true)]
+    prefix: OsString,
+    /// How many parts of a key after PREFIX make up its row.
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..))]
+    depth: u32,
+    /// The character between the parts of a key.
+    #[arg(long, default_value = "/", value_parser = separator)]
+    separator: u8,
+    /// Most rows to print; 0 is no limit.
+    #[arg(long, default_value_t = 20)]
+    limit: usize,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct Top {
+    #[command(flatten)]
+    pub(super) groups: Groups,
+    /// How long each sample takes.
+    #[arg(long, default_value = "2s", value_parser = interval)]
+    pub(super) interval: Duration,
+    /// How many samples to print; 0 is no limit.
+    #[arg(long, short = 'n', default_value_t = 0)]
+    pub(super) count: u64,
+}
+
+fn separator(text: &str) -> Result<u8, &'static str> {
+    if let [byte] = text.as_bytes() { Ok(*byte) } else { Err("give one ASCII character") }
+}
+
+fn interval(text: &str) -> Result<Duration, String> {
+    let interval = Some(kijabi_store_flags::duration(text)?);
+    interval
+        .filter(|it| (100..=3_600_000).contains(&it.as_millis()))
+        .ok_or_else(|| "give 100ms to 1h".to_owned())
+}
+
+impl Groups {
+    pub(super) fn grouping(&self) -> Grouping {
+        Grouping::new(self.prefix.as_bytes().to_vec().into(), self.depth, self.separator)
+    }
+
+    /// `key` and `range_end` of a request.
+    pub(super) fn range(&self) -> (Bytes, Bytes) {
+        Keys { key: self.prefix.clone(), range_end: None, prefix: true }.range()
+    }
+
+    pub(super) fn limit(&self) -> usize {
+        if self.limit == 0 { usize::MAX } else { self.limit }
+    }
 }
 
 #[derive(Args, Debug)]
@@ -84,7 +144,7 @@ pub(super) struct Get {
 }
 
 #[derive(Args, Debug)]
-pub(super) struct Keys {
+pub(crate) struct Keys {
     /// The key, or the first of a range.
     #[arg(id = "KEY")]
     key: OsString,
@@ -97,7 +157,7 @@ pub(super) struct Keys {
 
 impl Keys {
     /// `key` and `range_end` of a request.
-    pub(super) fn range(&self) -> (Bytes, Bytes) {
+    pub(crate) fn range(&self) -> (Bytes, Bytes) {
         let mut key = self.key.as_bytes().to_vec();
         let mut end = self.range_end.as_deref().unwrap_or_default().as_bytes().to_vec();
         if self.prefix {

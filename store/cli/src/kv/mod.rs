@@ -1,8 +1,10 @@
 //! `kijabi kv`: a basic subset of etcdctl.
 
 mod connect;
+mod du;
 mod flags;
 mod print;
+mod top;
 mod watch;
 
 use std::ffi::OsStr;
@@ -17,9 +19,10 @@ use serde_json::{Value, json};
 use tonic::transport::Channel;
 
 pub(crate) use self::connect::plain;
+pub(crate) use self::flags::Keys;
 pub use self::flags::Kv;
-use self::flags::{Command, Format, Get, Keys};
-pub(crate) use self::print::visible;
+use self::flags::{Command, Format, Get};
+pub(crate) use self::print::{cell, visible};
 
 /// No member takes a larger request.
 const VALUE_BYTES_MAX: u64 = 128 << 20;
@@ -33,6 +36,8 @@ pub fn run(kv: &Kv) -> anyhow::Result<()> {
             Command::Del(keys) => delete(kv, keys).await,
             Command::Watch { keys, rev } => watch::run(kv, keys, *rev).await,
             Command::Status => status(kv).await,
+            Command::Du(groups) => du::run(kv, groups).await,
+            Command::Top(flags) => top::run(kv, flags).await,
         }
     });
     // The lookup of another endpoint's name may still hang.

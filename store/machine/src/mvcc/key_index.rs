@@ -146,6 +146,11 @@ impl KeyIndex {
         rows().map(|it| it.bytes()).sum()
     }
 
+    /// The lengths of its records, oldest first.
+    pub(super) fn record_sizes(&self) -> impl Iterator<Item = u64> {
+        self.older().into_iter().flatten().chain([&self.last]).map(|it| it.record_bytes())
+    }
+
     /// The revision of its last change.
     pub(super) fn last_revision(&self) -> i64 {
         self.last.main

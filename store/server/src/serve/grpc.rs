@@ -20,6 +20,7 @@ use kijabi_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use kijabi_proto::etcdserverpb::watch_server::WatchServer;
 use kijabi_proto::health::health_server::HealthServer;
 use kijabi_proto::standby::standby_server::StandbyServer;
+use kijabi_proto::usage::usage_server::UsageServer;
 use kijabi_proto::v3electionpb::election_server::ElectionServer;
 use kijabi_proto::v3lockpb::lock_server::LockServer;
 use kijabi_proto::{TXN_PATH, TXNS_PATH};
@@ -40,15 +41,20 @@ use crate::service::concurrency::Concurrency;
 use crate::service::decode_error;
 use crate::service::election::ElectionService;
 use crate::service::health::HealthService;
-use crate::service::kv::KvService;
+use crate::service::kv::{KvService, RANGE_STREAM_PATH};
 use crate::service::lease::LeaseService;
 use crate::service::lock::LockService;
 use crate::service::maintenance::MaintenanceService;
+use crate::service::meter::Meter;
 use crate::service::standby::StandbyService;
+use crate::service::usage::UsageService;
 use crate::service::watch::WatchService;
 use crate::store::Store;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::metrics::rpc::Call;
+
+/// The calls that may last for any time.
+const STREAMS: [&str; 5] = ["/Watch", "/LeaseKeepAlive", "/Snapshot", "/RangeStream", "/Observe"];
 
 /// All services. Clones share state.
 #[derive(Clone)]
@@ -65,6 +71,8 @@ pub(crate) struct Grpc {
     election: ElectionServer<ElectionService>,
     health: HealthServer<HealthService>,
     standby: StandbyServer<StandbyService>,
+    usage: UsageServer<UsageService>,
+    store: Store,
     metrics: Arc<Metrics>,
     /// The message size limit.
     bytes_max: usize,
@@ -95,6 +103,7 @@ impl Grpc {
         let health = HealthService::new(store().shutdown().clone());
         let concurrency = Concurrency::new(store(), Arc::clone(&hub));
         let kv_service = Arc::new(KvService::new(store()));
+        let usage = UsageService::new(store(), Arc::clone(&kv_service.log.usage));
         Self {
             kv: KvServer::from_arc(Arc::clone(&kv_service)).max_decoding_message_size(bytes_max),
             kv_service,
@@ -111,6 +120,8 @@ impl Grpc {
                 .max_decoding_message_size(bytes_max),
             health: HealthServer::new(health),
             standby: StandbyServer::new(standby),
+            usage: UsageServer::new(usage),
+            store: store(),
             metrics,
             bytes_max,
         }
@@ -126,7 +137,7 @@ impl Grpc {
                 .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
     }
 
-    pub(crate) async fn handle<B>(&self, request: Request<B>) -> Response<Body>
+    pub(crate) async fn handle<B>(&self, mut request: Request<B>) -> Response<Body>
     where
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -144,8 +155,9 @@ impl Grpc {
         {
             return self.handle_fast(fast, request, call).await;
         }
-        let method = Arc::clone(call.method());
-        let request = request.map(|body| Body::new(MeteredRequest::new(body, method)));
+        let (method, meter) = (Arc::clone(call.method()), self.meter(&mut request));
+        let request =
+            request.map(|body| Body::new(MeteredRequest::new(body, method, meter.clone())));
         // Cloning shares the path's bytes.
         let (uri, started) = (request.uri().clone(), clock::now());
         let remote = request.extensions().get::<service::Connection>().and_then(|it| it.remote);
@@ -153,9 +165,24 @@ impl Grpc {
         self.warn_if_slow(uri.path(), remote, started.elapsed());
         if let Some(code) = metered_body::grpc_status(response.headers()) {
             call.end(code);
+            metered_body::note_refusal(meter.as_deref(), response.headers());
             return response;
         }
-        response.map(|body| Body::new(MeteredResponse::new(body, call)))
+        response.map(|body| Body::new(MeteredResponse::new(body, call, meter)))
+    }
+
+    /// `None` for a call that the KV service traces itself.
+    fn meter<B>(&self, request: &mut Request<B>) -> Option<Arc<Meter>> {
+        let path = request.uri().path();
+        if FastPath::from_path(path).is_some() || path == RANGE_STREAM_PATH {
+            return None;
+        }
+        let meter = Arc::new(Meter::new(Arc::clone(&self.kv_service.log), &self.store, request));
+        if is_stream(path) {
+            meter.client();
+            request.extensions_mut().insert(Arc::clone(&meter));
+        }
+        Some(meter)
     }
 
     async fn handle_fast<B>(
@@ -193,10 +220,8 @@ impl Grpc {
 
     /// Logs a slow unary request (`--warning-unary-request-duration`).
     fn warn_if_slow(&self, path: &str, remote: Option<SocketAddr>, took: Duration) {
-        const STREAMS: &[&str] =
-            &["/Watch", "/LeaseKeepAlive", "/Snapshot", "/RangeStream", "/Observe"];
         // The KV service logs these itself.
-        if FastPath::from_path(path).is_none() && !STREAMS.iter().any(|name| path.ends_with(name)) {
+        if FastPath::from_path(path).is_none() && !is_stream(path) {
             self.kv_service.log.log_if_slow(path, remote, took);
         }
     }
@@ -216,6 +241,7 @@ impl Grpc {
             "v3electionpb.Election" => self.election.clone().call(request).await,
             "grpc.health.v1.Health" => self.health.clone().call(request).await,
             "kijabi.standby.v1.Standby" => self.standby.clone().call(request).await,
+            "kijabi.usage.v1.Usage" => self.usage.clone().call(request).await,
             "grpc.reflection.v1.ServerReflection" => reflection::V1.clone().call(request).await,
             "grpc.reflection.v1alpha.ServerReflection" => {
                 reflection::V1_ALPHA.clone().call(request).await
@@ -244,6 +270,10 @@ impl FastPath {
     fn from_path(path: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|method| method.path() == path)
     }
+}
+
+fn is_stream(path: &str) -> bool {
+    STREAMS.iter().any(|name| path.ends_with(name))
 }
 
 /// grpc-go's error for an unknown service.

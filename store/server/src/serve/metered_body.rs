@@ -12,6 +12,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::base::framing::{self, PREFIX_BYTES};
+use crate::service::meter::Meter;
 use crate::telemetry::metrics::rpc::{Call, MethodMetrics};
 
 /// Finds message boundaries in a body, however it is chunked.
@@ -27,6 +28,7 @@ pub(super) struct MeteredRequest<B> {
     inner: B,
     counter: MessageCounter,
     method: Arc<MethodMetrics>,
+    meter: Option<Arc<Meter>>,
 }
 
 /// The body of a response.
@@ -34,6 +36,7 @@ pub(super) struct MeteredResponse {
     inner: Body,
     counter: MessageCounter,
     call: Call,
+    meter: Option<Arc<Meter>>,
 }
 
 // === impl MessageCounter ===
@@ -68,8 +71,8 @@ impl MessageCounter {
 // === impl MeteredRequest ===
 
 impl<B> MeteredRequest<B> {
-    pub(super) fn new(inner: B, method: Arc<MethodMetrics>) -> Self {
-        Self { inner, counter: MessageCounter::default(), method }
+    pub(super) fn new(inner: B, method: Arc<MethodMetrics>, meter: Option<Arc<Meter>>) -> Self {
+        Self { inner, counter: MessageCounter::default(), method, meter }
     }
 }
 
@@ -88,6 +91,7 @@ impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for MeteredRequest<B> {
         {
             let (messages, bytes) = this.counter.count(data);
             this.method.received(messages, bytes);
+            this.meter.iter().for_each(|it| it.received(messages, bytes));
         }
         Poll::Ready(frame)
     }
@@ -104,8 +108,8 @@ impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for MeteredRequest<B> {
 // === impl MeteredResponse ===
 
 impl MeteredResponse {
-    pub(super) fn new(inner: Body, call: Call) -> Self {
-        Self { inner, counter: MessageCounter::default(), call }
+    pub(super) fn new(inner: Body, call: Call, meter: Option<Arc<Meter>>) -> Self {
+        Self { inner, counter: MessageCounter::default(), call, meter }
     }
 }
 
@@ -124,8 +128,10 @@ impl HttpBody for MeteredResponse {
                 if let Some(data) = frame.data_ref() {
                     let (messages, bytes) = this.counter.count(data);
                     this.call.method().sent(messages, bytes);
+                    this.meter.iter().for_each(|it| it.sent(bytes));
                 } else if let Some(trailers) = frame.trailers_ref() {
                     this.call.end(grpc_status(trailers).unwrap_or(Code::Ok));
+                    note_refusal(this.meter.as_deref(), trailers);
                 }
             }
             Some(Err(status)) => this.call.end(status.code()),
@@ -140,6 +146,16 @@ impl HttpBody for MeteredResponse {
 
     fn size_hint(&self) -> SizeHint {
         self.inner.size_hint()
+    }
+}
+
+/// Tells the meter of an error in headers or trailers.
+pub(super) fn note_refusal(meter: Option<&Meter>, headers: &HeaderMap) {
+    if let Some(meter) = meter
+        && grpc_status(headers).is_some_and(|code| code != Code::Ok)
+        && let Some(status) = Status::from_header_map(headers)
+    {
+        meter.refused(&status);
     }
 }
 

@@ -147,7 +147,7 @@ fn complete_message(buffered: &Bytes, bytes_max: usize) -> Result<Option<Bytes>,
 fn respond<A: Message>(response: tonic::Response<A>, call: Call) -> Response<Body> {
     let (metadata, message, mut extensions) = response.into_parts();
     let body = match service::take_body_override(&mut extensions) {
-        Some(body) => Body::new(MeteredResponse::new(body, call)),
+        Some(body) => Body::new(MeteredResponse::new(body, call, None)),
         None => {
             Body::new(UnaryBody { message: Some(framed(&message)), ended: false, call: Some(call) })
         }

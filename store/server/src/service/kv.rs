@@ -25,6 +25,8 @@ use crate::service::validate;
 use crate::store::credentials;
 use crate::store::{Store, View};
 
+pub(crate) const RANGE_STREAM_PATH: &str = "/etcdserverpb.KV/RangeStream";
+
 pub(crate) struct KvService {
     store: Store,
     reader: RangeReader,
@@ -48,9 +50,9 @@ impl KvService {
     async fn admit_range(
         &self,
         request: &Request<pb::RangeRequest>,
-        path: &'static str,
         rpc: Rpc,
-    ) -> Result<(Caller, View<'_>, Trace), Status> {
+        trace: &mut Trace,
+    ) -> Result<(Caller, View<'_>), Status> {
         let serializable = request.get_ref().serializable;
         let (learner, need) = if serializable {
             (Learner::Allowed, Need::Copy)
@@ -59,26 +61,30 @@ impl KvService {
         };
         admit_with(&self.store, request.metadata(), learner, need)?;
         validate::range(request.get_ref())?;
-        let mut trace = self.log.begin(path, request, request.get_ref().clone());
         let view = self.store.view(!serializable).await?;
         let caller = credentials::caller(&self.store, request, rpc).await?;
         trace.set_caller(&caller);
         trace.step(Step::Read);
-        Ok((caller, view, trace))
+        Ok((caller, view))
+    }
+
+    fn trace_txn(&self, request: &Request<pb::TxnRequest>) -> Trace {
+        let txn = request.get_ref();
+        self.log.begin(TXN_PATH, request, trace::keys_of_txn(txn)).of_write(!is_read_only(txn))
     }
 
     async fn admit_txn(
         &self,
         request: &Request<pb::TxnRequest>,
-    ) -> Result<(Caller, View<'_>, Trace), Status> {
+        trace: &mut Trace,
+    ) -> Result<(Caller, View<'_>), Status> {
         let txn = request.get_ref();
         admit(&self.store, request.metadata(), Learner::Denied)?;
         validate::txn(txn, self.store.config().max_txn_ops)?;
-        let mut trace = self.log.begin(TXN_PATH, request, trace::keys_of_txn(txn));
         let view = self.store.view(is_read_only(txn) && needs_read_barrier(txn)).await?;
         let caller = credentials::caller(&self.store, request, Rpc::Txn).await?;
         trace.set_caller(&caller);
-        Ok((caller, view, trace))
+        Ok((caller, view))
     }
 
     /// Runs a write transaction for a caller that cannot stream a large response.
@@ -86,9 +92,68 @@ impl KvService {
         &self,
         request: Request<pb::TxnRequest>,
     ) -> Result<pb::TxnResponse, Status> {
-        let (caller, _, trace) = self.admit_txn(&request).await?;
-        let outcome = self.store.propose(&caller, Command::Txn(request.into_inner())).await?;
-        Ok(trace.finish(Response::new(self.txn_response(outcome)?), 0).into_inner())
+        let mut trace = self.trace_txn(&request);
+        let result = async {
+            let (caller, _) = self.admit_txn(&request, &mut trace).await?;
+            let outcome = self.store.propose(&caller, Command::Txn(request.into_inner())).await?;
+            Ok((Response::new(self.txn_response(outcome)?), 0))
+        };
+        let result = result.await;
+        trace.end(result).map(Response::into_inner)
+    }
+
+    /// Returns the response and the number of deleted keys.
+    async fn delete(
+        &self,
+        request: Request<pb::DeleteRangeRequest>,
+        trace: &mut Trace,
+    ) -> Result<(Response<pb::DeleteRangeResponse>, usize), Status> {
+        admit(&self.store, request.metadata(), Learner::Denied)?;
+        validate::delete_range(request.get_ref())?;
+        let caller = credentials::caller(&self.store, &request, Rpc::DeleteRange).await?;
+        trace.set_caller(&caller);
+        let (mut request, mut is_deferred) = (request.into_inner(), false);
+        let mut response = loop {
+            match self.store.propose(&caller, Command::DeleteRange(request.clone())).await {
+                // As in `txn_deferred`.
+                Err(Error::Machine(MachineError::AnswerTooLarge)) if request.prev_kv => {
+                    (request.prev_kv, is_deferred) = (false, true);
+                }
+                Err(error) => return Err(error.into()),
+                Ok(Outcome::DeleteRange(response)) => break response,
+                Ok(other) => return Err(unexpected_outcome(&other)),
+            }
+        };
+        fill_header(&self.store, &mut response.header);
+        let keys = response.deleted as usize;
+        let response = if is_deferred {
+            Box::pin(self.read_after_write(RangeRead::deleted(&request, &response), trace)).await?
+        } else {
+            Response::new(response)
+        };
+        Ok((response, keys))
+    }
+
+    async fn run_txn(
+        &self,
+        request: Request<pb::TxnRequest>,
+        trace: &mut Trace,
+    ) -> Result<Response<pb::TxnResponse>, Status> {
+        let (caller, view) = self.admit_txn(&request, trace).await?;
+        let (connection, request) = (Connection::id_of(&request), request.into_inner());
+        if is_read_only(&request) {
+            trace.step(Step::Read);
+            let response =
+                self.reader.for_request(view.shared(), connection).txn(&caller, &request).await?;
+            self.store.metrics().mvcc.observe_txn(response.get_ref());
+            return Ok(response);
+        }
+        match self.store.propose(&caller, Command::Txn(request.clone())).await {
+            Err(Error::Machine(MachineError::AnswerTooLarge)) => {
+                Box::pin(self.txn_deferred(&caller, request, trace)).await
+            }
+            outcome => Ok(Response::new(self.txn_response(outcome?)?)),
+        }
     }
 
     fn txn_response(&self, outcome: Outcome) -> Result<pb::TxnResponse, Status> {
@@ -133,89 +198,61 @@ impl Kv for KvService {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
-        let (caller, view, mut trace) =
-            self.admit_range(&request, "/etcdserverpb.KV/Range", Rpc::Range).await?;
-        let read = self.reader_for(view, &request).range(&caller, request.get_ref()).await;
-        self.store.metrics().mvcc.observe_range(trace.step(Step::Send), read.is_ok());
-        let response = read?;
-        let keys = response.get_ref().kvs.len();
-        Ok(trace.finish(response, keys))
+        let mut trace =
+            self.log.begin("/etcdserverpb.KV/Range", &request, request.get_ref().clone());
+        let result = async {
+            let (caller, view) = self.admit_range(&request, Rpc::Range, &mut trace).await?;
+            let read = self.reader_for(view, &request).range(&caller, request.get_ref()).await;
+            self.store.metrics().mvcc.observe_range(trace.step(Step::Send), read.is_ok());
+            let response = read?;
+            let keys = response.get_ref().kvs.len();
+            Ok((response, keys))
+        };
+        let result = result.await;
+        trace.end(result)
     }
 
     async fn put(
         &self,
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
-        admit(&self.store, request.metadata(), Learner::Denied)?;
-        validate::put(request.get_ref())?;
-        let caller = credentials::caller(&self.store, &request, Rpc::Put).await?;
         let keys = trace::keys(&request.get_ref().key, &Bytes::new());
-        let mut trace = self.log.begin("/etcdserverpb.KV/Put", &request, keys);
-        trace.set_caller(&caller);
-        let request = request.into_inner();
-        match self.store.propose(&caller, Command::Put(request)).await? {
-            Outcome::Put(mut response) => {
-                fill_header(&self.store, &mut response.header);
-                Ok(trace.finish(Response::new(response), 0))
+        let mut trace = self.log.begin("/etcdserverpb.KV/Put", &request, keys).of_write(true);
+        let result = async {
+            admit(&self.store, request.metadata(), Learner::Denied)?;
+            validate::put(request.get_ref())?;
+            let caller = credentials::caller(&self.store, &request, Rpc::Put).await?;
+            trace.set_caller(&caller);
+            match self.store.propose(&caller, Command::Put(request.into_inner())).await? {
+                Outcome::Put(mut response) => {
+                    fill_header(&self.store, &mut response.header);
+                    Ok((Response::new(response), 0))
+                }
+                other => Err(unexpected_outcome(&other)),
             }
-            other => Err(unexpected_outcome(&other)),
-        }
+        };
+        let result = result.await;
+        trace.end(result)
     }
 
     async fn delete_range(
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        admit(&self.store, request.metadata(), Learner::Denied)?;
-        validate::delete_range(request.get_ref())?;
-        let caller = credentials::caller(&self.store, &request, Rpc::DeleteRange).await?;
         let keys = trace::keys(&request.get_ref().key, &request.get_ref().range_end);
-        let mut trace = self.log.begin("/etcdserverpb.KV/DeleteRange", &request, keys);
-        trace.set_caller(&caller);
-        let (mut request, mut is_deferred) = (request.into_inner(), false);
-        let mut response = loop {
-            match self.store.propose(&caller, Command::DeleteRange(request.clone())).await {
-                // As in `txn_deferred`.
-                Err(Error::Machine(MachineError::AnswerTooLarge)) if request.prev_kv => {
-                    (request.prev_kv, is_deferred) = (false, true);
-                }
-                Err(error) => return Err(error.into()),
-                Ok(Outcome::DeleteRange(response)) => break response,
-                Ok(other) => return Err(unexpected_outcome(&other)),
-            }
-        };
-        fill_header(&self.store, &mut response.header);
-        let keys = response.deleted as usize;
-        let response = if is_deferred {
-            Box::pin(self.read_after_write(RangeRead::deleted(&request, &response), &mut trace))
-                .await?
-        } else {
-            Response::new(response)
-        };
-        Ok(trace.finish(response, keys))
+        let mut trace =
+            self.log.begin("/etcdserverpb.KV/DeleteRange", &request, keys).of_write(true);
+        let result = self.delete(request, &mut trace).await;
+        trace.end(result)
     }
 
     async fn txn(
         &self,
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
-        let (caller, view, mut trace) = self.admit_txn(&request).await?;
-        let (connection, request) = (Connection::id_of(&request), request.into_inner());
-        let response = if is_read_only(&request) {
-            trace.step(Step::Read);
-            let response =
-                self.reader.for_request(view.shared(), connection).txn(&caller, &request).await?;
-            self.store.metrics().mvcc.observe_txn(response.get_ref());
-            response
-        } else {
-            match self.store.propose(&caller, Command::Txn(request.clone())).await {
-                Err(Error::Machine(MachineError::AnswerTooLarge)) => {
-                    Box::pin(self.txn_deferred(&caller, request, &mut trace)).await?
-                }
-                outcome => Response::new(self.txn_response(outcome?)?),
-            }
-        };
-        Ok(trace.finish(response, 0))
+        let mut trace = self.trace_txn(&request);
+        let result = self.run_txn(request, &mut trace).await;
+        trace.end(result.map(|response| (response, 0)))
     }
 
     async fn compact(
@@ -246,12 +283,16 @@ impl Kv for KvService {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let (caller, view, mut trace) =
-            self.admit_range(&request, "/etcdserverpb.KV/RangeStream", Rpc::RangeStream).await?;
-        let bytes_target = self.store.config().max_request_bytes;
-        let read =
-            self.reader_for(view, &request).stream(&caller, request.get_ref(), bytes_target).await;
-        self.store.metrics().mvcc.observe_range(trace.step(Step::Send), read.is_ok());
-        Ok(trace.finish(read?, 0).map(|()| futures::stream::empty()))
+        let mut trace = self.log.begin(RANGE_STREAM_PATH, &request, request.get_ref().clone());
+        let result = async {
+            let (caller, view) = self.admit_range(&request, Rpc::RangeStream, &mut trace).await?;
+            let (reader, bytes_target) =
+                (self.reader_for(view, &request), self.store.config().max_request_bytes);
+            let read = reader.stream(&caller, request.get_ref(), bytes_target).await;
+            self.store.metrics().mvcc.observe_range(trace.step(Step::Send), read.is_ok());
+            Ok((read?, 0))
+        };
+        let result = result.await;
+        Ok(trace.end(result)?.map(|()| futures::stream::empty()))
     }
 }

@@ -14,6 +14,7 @@ pub(crate) mod kv;
 pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod maintenance;
+pub(crate) mod meter;
 mod range;
 mod validate;
 pub(crate) use range::{apply_body_override, take_body_override};
@@ -22,6 +23,7 @@ mod responses;
 mod snapshot;
 pub(crate) mod standby;
 mod trace;
+pub(crate) mod usage;
 pub(crate) mod watch;
 
 use std::net::SocketAddr;

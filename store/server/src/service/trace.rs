@@ -1,5 +1,7 @@
-//! Logs slow and large requests, so that an operator can find their client. Values are never logged.
+//! Counts requests for keys, and logs those that are slow, large or denied, so that an operator can
+//! find their client. Values are never logged.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,27 +12,43 @@ use kijabi_base::clock::{self, Instant};
 use kijabi_machine::Caller;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::request_op::Request as Op;
+use kijabi_proto::usage::Counts;
 use prost::Message;
 use tonic::body::Body;
-use tonic::{Request, Response};
+use tonic::{Request, Response, Status};
 
 use super::Connection;
 use super::range::{BodyOverride, KeyCount};
+use crate::base::status::EtcdError;
 use crate::security::tls::PeerIdentity;
 use crate::telemetry::logging::Repeats;
 use crate::telemetry::logging::lines::{self, RequestStats};
+use crate::telemetry::usage::{Client, Usage};
 
 /// Requests or responses of at least this size are logged even if they are fast.
 const LARGE_REQUEST_BYTES: usize = 1 << 20;
 const LARGE_RESPONSE_BYTES: usize = 8 << 20;
 /// Bytes of a key that are logged.
 const KEY_BYTES_MAX: usize = 256;
+/// The refusals that are logged.
+const DENIALS: [EtcdError; 5] = [
+    EtcdError::InvalidAuthToken,
+    EtcdError::AuthOldRevision,
+    EtcdError::AuthFailed,
+    EtcdError::UserEmpty,
+    EtcdError::PermissionDenied,
+];
+/// Clients are spread over so many rate limits, so that a noisy one hides few others.
+const DENIAL_LIMITS: u64 = 16;
 
 pub(crate) struct RequestLog {
     slow_threshold: Duration,
     /// Keyed by method, size and single key or range, so that an expensive client's victims do not
     /// use up its log lines.
     repeats: Repeats<(String, bool, bool)>,
+    denials: Repeats<(usize, u64)>,
+    spread: RandomState,
+    pub(crate) usage: Arc<Usage>,
 }
 
 /// The steps of a request, in the order of [`RequestStats::steps`].
@@ -48,11 +66,19 @@ pub(super) struct Trace {
     stats: RequestStats,
     range: Box<pb::RangeRequest>,
     step: (Step, Instant),
+    is_write: bool,
+    is_refused: bool,
 }
 
 impl RequestLog {
     pub(super) fn new(slow_threshold: Duration) -> Arc<Self> {
-        Arc::new(Self { slow_threshold, repeats: Repeats::default() })
+        Arc::new(Self {
+            slow_threshold,
+            repeats: Repeats::default(),
+            denials: Repeats::default(),
+            spread: RandomState::new(),
+            usage: Arc::default(),
+        })
     }
 
     /// Starts tracing a request on the keys of `range`.
@@ -75,6 +101,27 @@ impl RequestLog {
             stats,
             range: Box::new(range),
             step: (Step::Raft, clock::now()),
+            is_write: false,
+            is_refused: false,
+        }
+    }
+
+    /// Logs a request that was refused for its credentials or rights.
+    pub(super) fn log_if_denied(
+        &self,
+        path: &str,
+        remote: Option<SocketAddr>,
+        user: Option<&str>,
+        range: Option<&pb::RangeRequest>,
+        status: &Status,
+    ) {
+        let Some(kind) = DENIALS.iter().position(|it| it.text() == status.message()) else {
+            return;
+        };
+        let limit = self.spread.hash_one((remote.map(|it| it.ip()), user)) % DENIAL_LIMITS;
+        if let Some(omitted) = self.denials.admit((kind, limit)) {
+            let content = range.map(describe).unwrap_or_default();
+            lines::denied_request(path, remote, user, &content, status.message(), omitted);
         }
     }
 
@@ -89,6 +136,11 @@ impl RequestLog {
 }
 
 impl Trace {
+    pub(super) fn of_write(mut self, is_write: bool) -> Self {
+        self.is_write = is_write;
+        self
+    }
+
     pub(super) fn set_caller(&mut self, caller: &Caller) {
         if let Caller::User { name, .. } = caller {
             self.stats.user = Some(Arc::clone(name));
@@ -102,9 +154,21 @@ impl Trace {
         self.step.1 - since
     }
 
-    /// Ends the trace with a response of `keys` keys; for a streamed response, once it has been
-    /// sent.
-    pub(super) fn finish<T: Message>(mut self, response: Response<T>, keys: usize) -> Response<T> {
+    /// Ends the trace with an error, or with a response and the number of its keys.
+    pub(super) fn end<T: Message>(
+        mut self,
+        result: Result<(Response<T>, usize), Status>,
+    ) -> Result<Response<T>, Status> {
+        if let Err(status) = &result {
+            self.is_refused = true;
+            let RequestStats { remote, user, .. } = &self.stats;
+            self.log.log_if_denied(self.path, *remote, user.as_deref(), Some(&self.range), status);
+        }
+        result.map(|(response, keys)| self.finish(response, keys))
+    }
+
+    /// The trace of a streamed response ends once that has been sent.
+    fn finish<T: Message>(mut self, response: Response<T>, keys: usize) -> Response<T> {
         self.stats.keys = response.extensions().get::<KeyCount>().map_or(keys, |keys| keys.0);
         let Some(streamed) = response.extensions().get::<BodyOverride>() else {
             self.stats.response_bytes = response.get_ref().encoded_len();
@@ -123,6 +187,20 @@ impl Trace {
     fn sent(&mut self, bytes: usize) {
         self.stats.response_bytes += bytes;
     }
+
+    fn count(&mut self) {
+        let Self { log, stats, range, .. } = self;
+        let client = Client { address: stats.remote.map(|it| it.ip()), user: stats.user.take() };
+        let counts = Counts {
+            calls: 1,
+            writes: self.is_write.into(),
+            refusals: self.is_refused.into(),
+            received_bytes: stats.request_bytes as u64,
+            sent_bytes: stats.response_bytes as u64,
+            watches: 0,
+        };
+        log.usage.count(&client, Some(&range.key[..]).filter(|it| !it.is_empty()), &counts);
+    }
 }
 
 impl Drop for Trace {
@@ -136,6 +214,11 @@ impl Drop for Trace {
                 log.repeats.admit(((*path).to_owned(), is_large, range.range_end.is_empty()))
         {
             lines::expensive_request(path, stats, &describe(range), omitted);
+        } else if tracing::enabled!(tracing::Level::DEBUG) {
+            lines::request(path, stats, &describe(range));
+        }
+        if log.usage.is_sampled() {
+            self.count();
         }
     }
 }
@@ -153,7 +236,8 @@ pub(super) fn keys_of_txn(txn: &pb::TxnRequest) -> pb::RangeRequest {
         Op::RequestDeleteRange(delete) => keys(&delete.key, &delete.range_end),
         Op::RequestTxn(nested) => keys_of_txn(nested),
     });
-    ranges.min_by_key(|range| range.range_end.is_empty()).unwrap_or_default()
+    let compared = || txn.compare.first().map(|it| keys(&it.key, &it.range_end));
+    ranges.min_by_key(|range| range.range_end.is_empty()).or_else(compared).unwrap_or_default()
 }
 
 fn describe(range: &pb::RangeRequest) -> String {

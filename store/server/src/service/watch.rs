@@ -18,6 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::Connection;
 use super::admission::{Learner, TRY_ANOTHER, admit_with, requires_leader};
+use super::meter::Meter;
 use super::range::BodyOverride;
 use crate::base::limits::WATCH_LINGER_MAX;
 use crate::base::role::Need;
@@ -50,7 +51,7 @@ impl WatchService {
         Self { store, source }
     }
 
-    fn stream_options(&self, metadata: &MetadataMap, credentials: Credentials) -> StreamOptions {
+    fn stream_options(&self, metadata: &MetadataMap, auth: StreamAuth) -> StreamOptions {
         let config = self.store.config();
         let linger_ms = metadata.get(WATCH_LINGER_MS).and_then(|it| it.to_str().ok()?.parse().ok());
         StreamOptions {
@@ -63,7 +64,7 @@ impl WatchService {
             } else {
                 self.store.streams()
             },
-            auth: StreamAuth::new(self.store.clone(), credentials),
+            auth,
         }
     }
 }
@@ -87,12 +88,19 @@ impl Watch for WatchService {
             return Err(Status::unavailable(TRY_ANOTHER));
         }
         admit_with(&self.store, request.metadata(), Learner::Denied, Need::Nothing)?;
-        let options = self
-            .stream_options(request.metadata(), Credentials::from_request(&self.store, &request));
+        let meter = request.extensions().get::<Arc<Meter>>().cloned();
+        let refusals = meter.clone();
+        let auth = StreamAuth::new(
+            self.store.clone(),
+            Credentials::from_request(&self.store, &request),
+            Box::new(move |status| refusals.iter().for_each(|it| it.refused(status))),
+        );
+        let options = self.stream_options(request.metadata(), auth);
         let connection = Connection::id_of(&request);
         let source = WatchSource { connection, ..self.source.clone() };
         let requests = request.into_inner().map_err(|status| translate_status(PATH, status));
-        let responses = open(source, options, requests);
+        let mut responses = open(source, options, requests);
+        responses.listed = meter.map(|it| it.list(responses.watchers()));
         Ok(BodyOverride::response(futures::stream::empty(), Body::new(responses)))
     }
 }

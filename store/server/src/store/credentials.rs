@@ -55,6 +55,16 @@ impl Credentials {
         Ok(caller)
     }
 
+    /// The user whom the token names, if it is valid. It is for reports, and permits nothing.
+    pub(crate) fn token_user(&self, store: &Store) -> Option<Arc<str>> {
+        let token = self.token.as_deref()?;
+        match &store.auth().tokens {
+            TokenProvider::None => None,
+            TokenProvider::Jwt(jwt) => Some(jwt.verify(token)?.username.into()),
+            TokenProvider::Simple(tokens) => tokens.user(split_simple(token)?.0),
+        }
+    }
+
     async fn authenticate(&self, store: &Store) -> Result<Caller, Error> {
         let auth = store.auth();
         let Some(token) = &self.token else {

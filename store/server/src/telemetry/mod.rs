@@ -2,3 +2,4 @@
 
 pub mod logging;
 pub(crate) mod metrics;
+pub mod usage;

@@ -63,6 +63,8 @@ pub(super) struct Session {
     /// Whether the control loop is waiting for room in the outbox.
     awaits_room: bool,
     stats: StreamStats,
+    /// Why the last request was denied, until that is reported.
+    pub(super) denial: Option<EtcdError>,
 }
 
 impl Session {
@@ -81,7 +83,13 @@ impl Session {
             outbox: Outbox::default(),
             awaits_room: false,
             stats,
+            denial: None,
         }
+    }
+
+    /// The first key of each watcher.
+    pub(super) fn watched_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.watchers.values().map(|watcher| watcher.raw_range().0)
     }
 
     /// Whether more responses may be queued before the client reads.
@@ -177,7 +185,7 @@ impl Session {
     }
 
     fn rejection_reason(
-        &self,
+        &mut self,
         caller: &Result<Caller, Error>,
         request: &WatchCreateRequest,
         watcher: &Watcher,
@@ -193,6 +201,7 @@ impl Session {
             machine.auth().permit_range(caller, key, range_end).map_err(|e| EtcdError::from(&e))
         });
         if let Err(error) = permitted {
+            self.denial = Some(error);
             return Some(error.go_text().into());
         }
         let rejection = if watcher.range().is_empty() {

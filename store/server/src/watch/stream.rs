@@ -5,8 +5,8 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
@@ -29,6 +29,7 @@ use crate::base::framing::trailers;
 use crate::base::raft_status::RaftStatus;
 use crate::base::status::EtcdError;
 use crate::hub::history_cache::HistoryBatch;
+use crate::telemetry::usage::{Listed, Watchers};
 
 /// The settings of one stream.
 pub(crate) struct StreamOptions {
@@ -59,6 +60,8 @@ pub(crate) struct WatchBody {
     final_status: Option<Status>,
     /// The linger duration and its timer.
     linger: Option<(Duration, Pin<Box<Sleep>>)>,
+    /// Its entry among the streams that `kijabi kv top` counts.
+    pub(crate) listed: Option<Listed>,
 }
 
 /// Flags the control loop as woken, and wakes the body's task.
@@ -86,6 +89,7 @@ pub(crate) fn open(
         waker,
         final_status: None,
         linger: timer,
+        listed: None,
     }
 }
 
@@ -100,7 +104,17 @@ impl Wake for ControlWaker {
     }
 }
 
+impl Watchers for Mutex<Session> {
+    fn visit_keys(&self, visit: &mut dyn FnMut(&[u8])) {
+        self.lock().watched_keys().for_each(visit);
+    }
+}
+
 impl WatchBody {
+    pub(crate) fn watchers(&self) -> Weak<dyn Watchers> {
+        Arc::<Mutex<Session>>::downgrade(&self.session)
+    }
+
     /// Polls the control loop if it was woken. Returns whether it was.
     fn poll_control(&mut self) -> bool {
         let Some(control) = &mut self.control else { return false };
@@ -211,7 +225,9 @@ async fn control_loop(
             request = requests.next(), if requests_open && has_room => match request {
                 Some(Ok(request)) => {
                     let caller = options.auth.caller().await;
-                    session.lock().handle(&caller, request);
+                    let mut session = session.lock();
+                    session.handle(&caller, request);
+                    session.denial.take().into_iter().for_each(|it| options.auth.refused(it));
                 }
                 Some(Err(status)) => return status,
                 // The client has half-closed, but still reads.

@@ -9,10 +9,10 @@ use kijabi_proto::mvccpb::event::EventType;
 use kijabi_proto::mvccpb::{Event, KeyValue};
 use kijabi_proto::standby as pb;
 use kijabi_server::standby::Replica;
+use kijabi_source::Link;
 use prost::Message as _;
 
 use crate::error::Error;
-use crate::source::Link;
 
 fn differs(revision: i64) -> Error {
     Error::Diverged(format!("the source was restored: its revision {revision} is not the copy's"))

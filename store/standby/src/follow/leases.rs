@@ -7,10 +7,10 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kijabi_machine::standby::UNKNOWN_TTL_SECONDS;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{Lease, Leases};
+use kijabi_source::Link;
 
 use crate::error::Error;
 use crate::leader::Leader;
-use crate::source::Link;
 
 const QUESTIONS_IN_FLIGHT_MAX: usize = 32;
 const ENTRY_LEASES_MAX: usize = 4_096;

@@ -18,6 +18,7 @@ use kijabi_base::clock;
 use kijabi_machine::Machine;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{Begin, Role};
+use kijabi_source::{self as source, Link};
 
 use self::schedule::{Due, SEED_AGAIN, Schedule};
 use self::verify::compact;
@@ -25,7 +26,6 @@ use crate::check;
 use crate::error::Error;
 use crate::fence;
 use crate::leader::{Leader, Task};
-use crate::source::{self, Link};
 
 const RECONNECT: Backoff = Backoff { min: Duration::from_millis(50), max: Duration::from_secs(2) };
 /// The pause while an operator is needed. Each attempt costs the source a login and a scan.

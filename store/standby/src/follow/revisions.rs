@@ -6,6 +6,7 @@ use kijabi_machine::Machine;
 use kijabi_proto::mvccpb::event::EventType;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{self as pb, Part, Stage};
+use kijabi_source::{self as source, Batch, Link, Revisions, revision_of};
 use prost::Message as _;
 
 use super::users::Gate;
@@ -13,7 +14,6 @@ use super::{Checked, history};
 use crate::check;
 use crate::error::Error;
 use crate::leader::{Leader, Task};
-use crate::source::{self, Batch, Link, Revisions, revision_of};
 
 /// How long a watch may be silent about revisions that the source is known to have.
 const SILENCE_MAX: Duration = Duration::from_secs(60);

@@ -4,12 +4,12 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use kijabi_base::clock::{self, Instant};
+use kijabi_source::Link;
 
 use super::leases::{self, Scope};
 use super::{POLL_INTERVAL, users, verify};
 use crate::error::Error;
 use crate::leader::{Leader, Task};
-use crate::source::Link;
 
 /// The least pause between two runs of a task, in seconds and as a multiple of its duration. The
 /// multiple bounds its share of one of the source's cores.

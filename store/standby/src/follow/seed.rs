@@ -13,6 +13,7 @@ use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{self as pb, Install, Part, Position, Stage};
 use kijabi_server::backup::SnapshotFile;
 use kijabi_server::standby::Replica;
+use kijabi_source::Link;
 use prost::Message as _;
 use tokio::sync::mpsc;
 
@@ -21,7 +22,6 @@ use super::revisions::check_room;
 use crate::check;
 use crate::error::Error;
 use crate::leader::Leader;
-use crate::source::Link;
 
 pub(super) const AUTH_BUCKETS: [Bucket; 3] = [Bucket::Auth, Bucket::AuthUsers, Bucket::AuthRoles];
 /// Parts that are read ahead of the log.

@@ -6,12 +6,12 @@ use kijabi_base::clock::{self, Instant};
 use kijabi_base::tasks;
 use kijabi_proto::standby::Part;
 use kijabi_proto::standby::command::Change;
+use kijabi_source::{self as source, Link};
 use prost::Message as _;
 
 use super::seed::{AUTH_BUCKETS, Download};
 use crate::error::Error;
 use crate::leader::Leader;
-use crate::source::{self, Link};
 
 /// They go into one entry of the log.
 const BYTES_MAX: usize = 32 << 20;

@@ -9,10 +9,10 @@ use kijabi_proto::etcdserverpb::RangeRequest;
 use kijabi_proto::standby::Verified;
 use kijabi_proto::standby::command::Change;
 use kijabi_server::standby::ReplicaError;
+use kijabi_source::{self as source, ALL, Link};
 
 use crate::error::Error;
 use crate::leader::Leader;
-use crate::source::{self, ALL, Link};
 
 /// Comparisons in a row that must differ.
 const DIFFERENCES: usize = 2;

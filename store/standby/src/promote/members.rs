@@ -10,6 +10,7 @@ use kijabi_proto::TXNS_PATH;
 use kijabi_proto::command::{TxnsRequest, TxnsResponse};
 use kijabi_proto::etcdserverpb::Member;
 use kijabi_proto::standby::Promotion;
+use kijabi_source::{self as source, DIAL_TIMEOUT, Link, Source};
 use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 
@@ -19,7 +20,6 @@ use crate::check::{is_before_3_6, resolve};
 use crate::error::Error;
 use crate::fence;
 use crate::leader::Leader;
-use crate::source::{self, DIAL_TIMEOUT, Link, Source};
 
 /// Returns a connection to a voter, and a promotion without its token.
 pub(super) async fn find(leader: &Leader) -> Result<(Link, Promotion), Error> {

@@ -13,6 +13,7 @@ use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::promote_request::Step;
 use kijabi_proto::standby::promotion::Phase;
 use kijabi_proto::standby::{Progress, PromoteRequest, Promotion, Role, Seal};
+use kijabi_source::Link;
 use tokio::sync::MutexGuard;
 
 use self::stopped::Witnesses;
@@ -21,7 +22,6 @@ use crate::fence;
 use crate::follow::leases::{self, Scope};
 use crate::follow::{halt_if_diverged, users, verify};
 use crate::leader::{Leader, Task};
-use crate::source::Link;
 
 /// The source is fenced only when catching up takes less than this, because writes pause meanwhile.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);

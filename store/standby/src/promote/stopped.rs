@@ -10,12 +10,12 @@ use std::time::Duration;
 use futures::future::join_all;
 use kijabi_proto::etcdserverpb::WatchCreateRequest;
 use kijabi_proto::standby::Promotion;
+use kijabi_source::{self as source, Source};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
 use tonic::Code;
 
 use crate::check::resolve;
-use crate::source::{self, Source};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -149,7 +149,7 @@ pub(super) async fn dial_out(
     let target = format!("https://{authority}/")
         .parse()
         .map_err(|_| OutboundError::Host(authority.into()))?;
-    super::dial::Dialer(timeout).connect(target).await.map_err(|error| {
+    kijabi_dial::Dialer(timeout).connect(target).await.map_err(|error| {
         let cause = match error.source().and_then(|cause| cause.downcast_ref::<std::io::Error>()) {
             Some(cause) if cause.raw_os_error().is_some() => describe_connect_error(cause),
             Some(cause) => cause.to_string(),

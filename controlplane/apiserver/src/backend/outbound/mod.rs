@@ -6,7 +6,6 @@
 
 mod connection;
 mod credentials;
-pub(crate) mod dial;
 mod error;
 pub(crate) mod trust;
 mod upstream;

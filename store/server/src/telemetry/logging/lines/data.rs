@@ -68,6 +68,39 @@ pub(crate) fn expensive_request(path: &str, stats: &RequestStats, content: &str,
     );
 }
 
+/// Any KV request, at the level `debug`.
+pub(crate) fn request(path: &str, stats: &RequestStats, content: &str) {
+    line!(debug, "request stats",
+        "time spent": time(stats.steps.iter().sum()),
+        "remote": stats.remote,
+        "user": stats.user.as_deref().unwrap_or_default(),
+        "response type": path,
+        "request size": stats.request_bytes,
+        "response count": stats.keys,
+        "response size": stats.response_bytes,
+        "request content": content,
+    );
+}
+
+/// A request was refused for its credentials or rights.
+pub(crate) fn denied_request(
+    path: &str,
+    remote: Option<SocketAddr>,
+    user: Option<&str>,
+    content: &str,
+    error: &str,
+    omitted: u64,
+) {
+    line!(warn, "request denied",
+        "remote": remote,
+        "user": user.unwrap_or_default(),
+        "response type": path,
+        "request content": content,
+        "error": error,
+        "omitted": omitted,
+    );
+}
+
 /// A ReadIndex request timed out.
 pub(crate) fn slow_read_index(timeout: Duration) {
     line!(

@@ -8,26 +8,22 @@ use kijabi_proto::etcdserverpb::SnapshotRequest;
 use kijabi_server::backup::{HashCheck, SnapshotFile};
 use tokio::io::{AsyncWriteExt as _, BufWriter};
 
-use super::link::SCAN_TIMEOUT;
-use super::{Error, Link};
+use crate::link::SCAN_TIMEOUT;
+use crate::{Error, Link};
 
 /// How long the stream may be silent once it has begun.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 const BUFFER_BYTES: usize = 1 << 20;
 
 impl Link {
-    /// Saves a snapshot of at most `bytes_max` as the new file `path`, and checks its hash.
-    pub(crate) async fn snapshot(
-        &self,
-        path: &Path,
-        bytes_max: u64,
-    ) -> Result<SnapshotFile, Error> {
+    /// Saves a snapshot of at most `bytes_max` in the file `path`, and checks its hash.
+    pub async fn snapshot(&self, path: &Path, bytes_max: u64) -> Result<SnapshotFile, Error> {
         let failed =
             |error: std::io::Error| Error::failed(&self.url, format!("its snapshot: {error}"));
         let request = self.request(SnapshotRequest {});
         let mut blobs =
             self.within(SCAN_TIMEOUT, self.maintenance().snapshot(request)).await?.into_inner();
-        let file = tokio::fs::File::create_new(path).await.map_err(failed)?;
+        let file = tokio::fs::File::create(path).await.map_err(failed)?;
         let (mut file, mut bytes) = (BufWriter::with_capacity(BUFFER_BYTES, file), 0_u64);
         while let Some(response) = self.within(SILENCE_MAX, blobs.message()).await? {
             bytes += response.blob.len() as u64;

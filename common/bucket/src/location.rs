@@ -8,14 +8,15 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 /// Names of `AWS_…` variables and their values.
-pub(crate) type Variables = BTreeMap<String, String>;
+pub type Variables = BTreeMap<String, String>;
 
-pub(crate) const SCHEME: &str = "s3://";
+/// How the name of a bucket begins.
+pub const SCHEME: &str = "s3://";
 
 /// A file or directory, or `s3://BUCKET/KEY`, where a directory is a key prefix.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub(crate) enum Location {
+pub enum Location {
     /// On this machine.
     File(PathBuf),
     /// In an S3-compatible store.
@@ -29,14 +30,15 @@ pub(crate) enum Location {
 
 impl Location {
     /// Makes a local path absolute.
-    pub(crate) fn absolute(self) -> anyhow::Result<Self> {
+    pub fn absolute(self) -> anyhow::Result<Self> {
         match self {
             Self::File(path) => Ok(Self::File(std::path::absolute(path)?)),
             object @ Self::Object { .. } => Ok(object),
         }
     }
 
-    pub(crate) fn join(&self, name: &str) -> Self {
+    /// The file `name` in this directory.
+    pub fn join(&self, name: &str) -> Self {
         match self {
             Self::File(folder) => Self::File(folder.join(name)),
             Self::Object { bucket, key } => {

@@ -1,5 +1,8 @@
 //! Reads a running etcd or Kijabi through its client API: its position, snapshots, revisions,
 //! leases and hashes. Every call ends in bounded time.
+//!
+//! It is public only for the standby and the archive, and is no stable interface.
+#![allow(missing_docs, reason = "it is no interface for users")]
 
 mod link;
 mod revisions;
@@ -12,18 +15,18 @@ use kijabi_server::status::EtcdError;
 use kijabi_store_client::{Connection, Dialer, TlsFiles};
 use tonic::{Code, Status};
 
-pub(crate) use self::link::{ALL, Head, Link};
-pub(crate) use self::revisions::{Batch, Revisions, revision_of};
+pub use self::link::{ALL, Head, Link};
+pub use self::revisions::{Batch, Revisions, Watch, revision_of};
 
 /// The shortest of the timeouts.
-pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+pub const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// For a call whose cost does not depend on the store's size.
-pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why the source did not give an answer. Each text names the endpoint.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
-    #[error("{0}: a standby needs a user or a certificate with the role root")]
+pub enum Error {
+    #[error("{0}: this needs a user or a certificate with the role root")]
     Denied(String),
     #[error("{0} is a standby itself, a learner, or fenced")]
     NotPrimary(String),
@@ -40,14 +43,14 @@ pub(crate) enum Error {
 
 /// A store's endpoints, and the credentials for them.
 #[derive(Clone)]
-pub(crate) struct Source {
-    pub(crate) urls: Vec<String>,
-    pub(crate) tls: TlsFiles,
+pub struct Source {
+    pub urls: Vec<String>,
+    pub tls: TlsFiles,
     login: Option<(String, String)>,
 }
 
 impl Source {
-    pub(crate) fn new(flags: &StandbySource) -> Self {
+    pub fn new(flags: &StandbySource) -> Self {
         let identity_files = flags.cert.clone().zip(flags.key.clone());
         let tls = TlsFiles { ca_file: flags.cacert.clone(), identity_files };
         let login = (!flags.user.is_empty()).then(|| (flags.user.clone(), flags.password.clone()));
@@ -55,7 +58,7 @@ impl Source {
     }
 
     /// Connects to one member, and logs in if the store asks for that.
-    pub(crate) async fn connect(&self, url: &str) -> Result<Link, Error> {
+    pub async fn connect(&self, url: &str) -> Result<Link, Error> {
         let mut link = self.dial(url).await?;
         if let Some((name, password)) = &self.login {
             let login = tokio::time::timeout(CALL_TIMEOUT, link.connection.log_in(name, password));
@@ -69,7 +72,7 @@ impl Source {
     }
 
     /// Connects without a login.
-    pub(crate) async fn dial(&self, url: &str) -> Result<Link, Error> {
+    pub async fn dial(&self, url: &str) -> Result<Link, Error> {
         let failed = |error| Error::failed(url, error);
         let dialer = Dialer::new(url, &self.tls, DIAL_TIMEOUT, "kijabi-standby").map_err(failed)?;
         let channel = tokio::time::timeout(CALL_TIMEOUT, dialer.connect()).await;
@@ -81,7 +84,7 @@ impl Source {
 // === impl Error ===
 
 impl Error {
-    fn of(url: &str, status: &Status) -> Self {
+    pub(crate) fn of(url: &str, status: &Status) -> Self {
         use EtcdError::{
             AuthFailed, Compacted, NotSupportedForLearner, PermissionDenied, UserEmpty,
             UserNotFound,
@@ -107,15 +110,15 @@ impl Error {
         }
     }
 
-    pub(crate) fn failed(url: &str, reason: impl std::fmt::Display) -> Self {
+    pub fn failed(url: &str, reason: impl std::fmt::Display) -> Self {
         Self::Failed(Code::Unavailable, format!("{url}: {reason}"))
     }
 
-    fn timeout(url: &str) -> Self {
+    pub(crate) fn timeout(url: &str) -> Self {
         Self::Failed(Code::DeadlineExceeded, format!("{url}: no answer in time"))
     }
 
-    pub(crate) fn has_code(&self, code: Code) -> bool {
+    pub fn has_code(&self, code: Code) -> bool {
         matches!(self, Self::Failed(own, _) if *own == code)
     }
 }

@@ -8,7 +8,7 @@ use futures::TryFutureExt as _;
 use http_body_util::BodyExt as _;
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
-use kijabi_apiserver::Dialer;
+use kijabi_dial::Dialer;
 use kijabi_net::tls::{self, Trust};
 use object_store::client::{
     CryptoProvider, DigestAlgorithm, DigestContext, HmacContext, HttpClient, HttpConnector,
@@ -26,11 +26,11 @@ const UPLINK_MIN: usize = 16 << 10;
 
 /// An HTTPS client that trusts the system's CAs and optional extra ones.
 #[derive(Clone, Debug)]
-pub(super) struct Https(Client<HttpsConnector<Dialer>, HttpRequestBody>);
+pub(crate) struct Https(Client<HttpsConnector<Dialer>, HttpRequestBody>);
 
 impl Https {
     /// `more` is a PEM bundle of extra CAs.
-    pub(super) fn new(more: Option<&str>) -> anyhow::Result<Self> {
+    pub(crate) fn new(more: Option<&str>) -> anyhow::Result<Self> {
         let more = more.unwrap_or_default().as_bytes();
         let tls = tls::client(Trust::SystemAnd(more), None, &[])?;
         let connector = HttpsConnector::from((Dialer(CONNECT_TIMEOUT), tls));
@@ -68,14 +68,14 @@ fn request_timeout(body_bytes: usize) -> Duration {
 
 /// Hashes by ring.
 #[derive(Debug)]
-pub(super) struct Hashes;
+pub(crate) struct Hashes;
 
 /// A running hash, and its digest once finished.
 struct Sha256(digest::Context, Option<digest::Digest>);
 struct HmacSha256(hmac::Context, Option<hmac::Tag>);
 
 impl Hashes {
-    pub(super) fn provider() -> Arc<dyn CryptoProvider> {
+    pub(crate) fn provider() -> Arc<dyn CryptoProvider> {
         Arc::new(Self)
     }
 }

@@ -16,30 +16,30 @@ use prost::Message as _;
 use tokio::sync::oneshot;
 use tonic::{Code, Status, Streaming};
 
-use super::link::{ALL, MESSAGE_BYTES_MAX};
-use super::{CALL_TIMEOUT, Error, Link};
+use crate::link::{ALL, MESSAGE_BYTES_MAX};
+use crate::{CALL_TIMEOUT, Error, Link};
 
 /// Consecutive events of about [`BATCH_BYTES_MAX`] at most.
-pub(crate) struct Batch {
-    pub(crate) events: Vec<Event>,
+pub struct Batch {
+    pub events: Vec<Event>,
     /// Whether the last event ends its revision. If not, all are of one revision.
-    pub(crate) is_whole: bool,
+    pub is_whole: bool,
 }
 
 /// A watch stream. Its requests end with it, or they would keep the source's watcher open.
-pub(crate) struct Watch {
+pub struct Watch {
     responses: Streaming<WatchResponse>,
     _is_read: oneshot::Sender<()>,
 }
 
 impl Watch {
-    pub(crate) async fn message(&mut self) -> Result<Option<WatchResponse>, Status> {
+    pub async fn message(&mut self) -> Result<Option<WatchResponse>, Status> {
         self.responses.message().await
     }
 }
 
 /// A watch of all keys.
-pub(crate) struct Revisions {
+pub struct Revisions {
     url: String,
     responses: Watch,
     events: VecDeque<Event>,
@@ -51,17 +51,13 @@ pub(crate) struct Revisions {
     failure: Option<Error>,
 }
 
-pub(crate) fn revision_of(event: &Event) -> i64 {
+pub fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
 impl Link {
     /// Watches from `revision`, of which a compaction may have left only some events.
-    pub(crate) async fn revisions(
-        &self,
-        revision: i64,
-        fragment: bool,
-    ) -> Result<Revisions, Error> {
+    pub async fn revisions(&self, revision: i64, fragment: bool) -> Result<Revisions, Error> {
         let all = WatchCreateRequest {
             range_end: ALL,
             start_revision: revision,
@@ -80,7 +76,7 @@ impl Link {
     }
 
     /// Opens a stream with one watcher of the key `\0`, or of a range from there.
-    pub(crate) async fn watch(&self, create: WatchCreateRequest) -> Result<Watch, Error> {
+    pub async fn watch(&self, create: WatchCreateRequest) -> Result<Watch, Error> {
         let create = RequestUnion::CreateRequest(WatchCreateRequest { key: ALL, ..create });
         let requests = stream::iter([WatchRequest { request_union: Some(create) }]);
         let (is_read, dropped) = oneshot::channel();
@@ -92,7 +88,7 @@ impl Link {
     }
 
     /// The compacted revision, which is known to be above `revision`.
-    pub(super) async fn compaction_after(&self, revision: i64) -> Result<i64, Error> {
+    pub(crate) async fn compaction_after(&self, revision: i64) -> Result<i64, Error> {
         let mut responses = self
             .watch(WatchCreateRequest { start_revision: revision, ..Default::default() })
             .await?;
@@ -112,7 +108,7 @@ impl Link {
 
 impl Revisions {
     /// Waits for events, and returns those that have arrived. It may be cancelled.
-    pub(crate) async fn next(&mut self) -> Result<Batch, Error> {
+    pub async fn next(&mut self) -> Result<Batch, Error> {
         loop {
             while self.failure.is_none()
                 && self.bytes < BATCH_BYTES_MAX

@@ -15,56 +15,56 @@ use kijabi_store_client::Connection;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
-use super::{CALL_TIMEOUT, Error};
+use crate::{CALL_TIMEOUT, Error};
 
 /// For a call that reads the whole store.
-pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
 /// The largest response. It holds the largest value, or several million leases or deletions.
-pub(super) const MESSAGE_BYTES_MAX: usize = 129 << 20;
+pub(crate) const MESSAGE_BYTES_MAX: usize = 129 << 20;
 /// As a key and as a range end: all keys.
-pub(crate) const ALL: Bytes = Bytes::from_static(&[0]);
+pub const ALL: Bytes = Bytes::from_static(&[0]);
 
 /// A connection to one member.
-pub(crate) struct Link {
-    pub(crate) url: String,
-    pub(crate) connection: Connection,
+pub struct Link {
+    pub url: String,
+    pub connection: Connection,
 }
 
 /// The source's position after a linearizable read.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Head {
-    pub(crate) cluster_id: u64,
-    pub(crate) revision: i64,
-    pub(crate) raft_term: u64,
+pub struct Head {
+    pub cluster_id: u64,
+    pub revision: i64,
+    pub raft_term: u64,
     /// `None` if a balancer took the question to another member, which may lag.
-    pub(crate) raft_index: Option<u64>,
+    pub raft_index: Option<u64>,
     /// The wall clock before the read.
-    pub(crate) time_ms: u64,
+    pub time_ms: u64,
 }
 
 impl Link {
-    pub(crate) fn request<T>(&self, message: T) -> Request<T> {
+    pub fn request<T>(&self, message: T) -> Request<T> {
         self.connection.request(message)
     }
 
-    pub(crate) fn maintenance(&self) -> MaintenanceClient<Channel> {
+    pub fn maintenance(&self) -> MaintenanceClient<Channel> {
         MaintenanceClient::new(self.connection.channel())
     }
 
     /// Kijabi's own service.
-    pub(crate) fn standby(&self) -> StandbyClient<Channel> {
+    pub fn standby(&self) -> StandbyClient<Channel> {
         StandbyClient::new(self.connection.channel()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
     /// Awaits a call for [`CALL_TIMEOUT`].
-    pub(crate) async fn call<T>(
+    pub async fn call<T>(
         &self,
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, Error> {
         self.within(CALL_TIMEOUT, call).await.map(Response::into_inner)
     }
 
-    pub(crate) async fn within<T>(
+    pub async fn within<T>(
         &self,
         limit: Duration,
         call: impl Future<Output = Result<T, Status>>,
@@ -74,12 +74,12 @@ impl Link {
         result.map_err(|status| Error::of(&self.url, &status))
     }
 
-    pub(crate) async fn status(&self) -> Result<pb::StatusResponse, Error> {
+    pub async fn status(&self) -> Result<pb::StatusResponse, Error> {
         self.call(self.maintenance().status(self.request(pb::StatusRequest {}))).await
     }
 
     /// Afterwards this member has every write that was acknowledged before.
-    pub(crate) async fn head(&self) -> Result<Head, Error> {
+    pub async fn head(&self) -> Result<Head, Error> {
         let time_ms = clock::wall_ms();
         let header = self.count(pb::RangeRequest::default()).await?.header.unwrap_or_default();
         let status = self.status().await?;
@@ -99,7 +99,7 @@ impl Link {
     }
 
     /// This member's revision, if it lets a client without a token read.
-    pub(crate) async fn open_revision(&self) -> Result<Option<i64>, Error> {
+    pub async fn open_revision(&self) -> Result<Option<i64>, Error> {
         let request = pb::RangeRequest {
             key: ALL,
             serializable: true,
@@ -113,14 +113,14 @@ impl Link {
     }
 
     /// Whether no key existed at `revision`.
-    pub(crate) async fn is_empty_at(&self, revision: i64) -> Result<bool, Error> {
+    pub async fn is_empty_at(&self, revision: i64) -> Result<bool, Error> {
         let all =
             pb::RangeRequest { range_end: ALL, revision, serializable: true, ..Default::default() };
         Ok(self.count(all).await?.count == 0)
     }
 
     /// The compacted revision, if it is above `known`.
-    pub(crate) async fn compacted_above(&self, known: i64) -> Result<Option<i64>, Error> {
+    pub async fn compacted_above(&self, known: i64) -> Result<Option<i64>, Error> {
         let revision = known.max(1);
         // Only a watch tells the number, but one that is not compacted would scan the history.
         match self
@@ -133,7 +133,7 @@ impl Link {
     }
 
     /// The hash up to `revision`, or to the current one for 0. `hash_revision` is always set.
-    pub(crate) async fn hash(&self, revision: i64) -> Result<pb::HashKvResponse, Error> {
+    pub async fn hash(&self, revision: i64) -> Result<pb::HashKvResponse, Error> {
         let request = self.request(pb::HashKvRequest { revision });
         let hash =
             self.within(SCAN_TIMEOUT, self.maintenance().hash_kv(request)).await?.into_inner();
@@ -143,7 +143,7 @@ impl Link {
     }
 
     /// Checks for the role root without costing the source anything.
-    pub(crate) async fn check_rights(&self) -> Result<(), Error> {
+    pub async fn check_rights(&self) -> Result<(), Error> {
         let future = self.request(pb::HashKvRequest { revision: i64::MAX });
         match self.call(self.maintenance().hash_kv(future)).await {
             Err(error) if !error.has_code(Code::OutOfRange) => Err(error),
@@ -155,7 +155,7 @@ impl Link {
         LeaseClient::new(self.connection.channel()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    pub(crate) async fn lease_ids(&self) -> Result<Vec<i64>, Error> {
+    pub async fn lease_ids(&self) -> Result<Vec<i64>, Error> {
         let listed =
             self.call(self.leases().lease_leases(self.request(pb::LeaseLeasesRequest {}))).await?;
         Ok(listed.leases.into_iter().map(|lease| lease.id).collect())
@@ -163,25 +163,25 @@ impl Link {
 
     /// The granted TTL; `None` if the lease is gone. The remaining TTL cannot tell that: it is
     /// negative also for a lease that etcd has yet to revoke.
-    pub(crate) async fn lease_ttl(&self, id: i64) -> Result<Option<i64>, Error> {
+    pub async fn lease_ttl(&self, id: i64) -> Result<Option<i64>, Error> {
         let request = self.request(pb::LeaseTimeToLiveRequest { id, keys: false });
         let lease = self.call(self.leases().lease_time_to_live(request)).await?;
         Ok(Some(lease.granted_ttl).filter(|ttl| *ttl > 0))
     }
 
     /// Whether auth is enabled, and its revision; `None` from etcd 3.4.
-    pub(crate) async fn auth_status(&self) -> Result<Option<(bool, u64)>, Error> {
+    pub async fn auth_status(&self) -> Result<Option<(bool, u64)>, Error> {
         match self.within(CALL_TIMEOUT, self.connection.auth_status()).await {
             Err(error) if error.has_code(Code::Unimplemented) => Ok(None),
             status => status.map(|it| Some((it.enabled, it.auth_revision))),
         }
     }
 
-    pub(crate) async fn has_users_or_roles(&self) -> Result<bool, Error> {
+    pub async fn has_users_or_roles(&self) -> Result<bool, Error> {
         self.within(CALL_TIMEOUT, self.connection.has_users_or_roles()).await
     }
 
-    pub(crate) async fn members(&self) -> Result<Vec<pb::Member>, Error> {
+    pub async fn members(&self) -> Result<Vec<pb::Member>, Error> {
         let request = self.request(pb::MemberListRequest { linearizable: true });
         Ok(self
             .call(ClusterClient::new(self.connection.channel()).member_list(request))
@@ -190,7 +190,7 @@ impl Link {
     }
 
     /// The member's record; `None` from etcd, and from a Kijabi that knows no standby.
-    pub(crate) async fn record(&self) -> Result<Option<standby::Record>, Error> {
+    pub async fn record(&self) -> Result<Option<standby::Record>, Error> {
         match self.call(self.standby().status(self.request(standby::StatusRequest {}))).await {
             Err(error) if error.has_code(Code::Unimplemented) => Ok(None),
             status => status.map(|it| Some(it.record.unwrap_or_default())),

@@ -3,20 +3,23 @@
 use std::io::ErrorKind;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use bytes::Bytes;
 use futures::StreamExt as _;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::multipart::MultipartStore as _;
 use object_store::path::Path as Key;
-use object_store::{ObjectStore as _, ObjectStoreExt as _, RetryConfig};
+use object_store::{GetResult, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use super::transport::{Hashes, Https};
-use crate::machine::backup_location::Variables;
+use crate::location::Variables;
+use crate::transport::{Hashes, Https};
 
 /// Names a file of CAs to trust in addition to the system's.
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
@@ -26,12 +29,14 @@ const METADATA_SERVICE: &str = "//169.254.169.254/";
 const PART_BYTES: usize = 8 << 20;
 /// The idle timeout while reading an object.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const LIST_TIMEOUT: Duration = Duration::from_secs(600);
+const SILENT: &str = "the object store stopped responding";
 const RETRY: Duration = Duration::from_secs(30);
 const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRIES_MAX: usize = 4;
 
 /// This process's endpoint and credential variables, with file paths made absolute.
-pub(crate) fn variables() -> Variables {
+pub fn variables() -> Variables {
     let known = |name: &str| {
         let key = name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>();
         name.starts_with("AWS_") && (name == CA_BUNDLE || key.is_ok())
@@ -51,7 +56,7 @@ fn is_file(variable: &str) -> bool {
 }
 
 /// Whether this machine has the files that the variables name.
-pub(super) fn has_files(variables: &Variables) -> bool {
+pub fn has_files(variables: &Variables) -> bool {
     variables.iter().all(|(name, value)| !is_file(name) || Path::new(value).exists())
 }
 
@@ -64,7 +69,7 @@ struct Unfinished {
 }
 
 /// Aborts the upload that `journal` names, if any. The journal stays for a later try if that fails.
-pub(super) async fn abort_unfinished(journal: &Path, variables: &Variables) -> anyhow::Result<()> {
+pub async fn abort_unfinished(journal: &Path, variables: &Variables) -> anyhow::Result<()> {
     let Ok(text) = std::fs::read(journal) else { return Ok(()) };
     let Unfinished { bucket, key, id } = serde_json::from_slice(&text)?;
     let (store, path) = (Bucket::open(&bucket, variables)?.store, Key::parse(key)?);
@@ -74,13 +79,18 @@ pub(super) async fn abort_unfinished(journal: &Path, variables: &Variables) -> a
     }
 }
 
-pub(super) struct Bucket {
+/// A client of one bucket.
+#[derive(Clone)]
+pub struct Bucket {
     name: String,
     store: AmazonS3,
+    /// Whether the server may know `If-None-Match`.
+    has_conditions: Arc<AtomicBool>,
 }
 
 impl Bucket {
-    pub(super) fn open(name: &str, variables: &Variables) -> anyhow::Result<Self> {
+    /// Makes no request yet.
+    pub fn open(name: &str, variables: &Variables) -> anyhow::Result<Self> {
         let read =
             |file| std::fs::read_to_string(file).with_context(|| format!("{CA_BUNDLE}={file}"));
         let authorities = variables.get(CA_BUNDLE).map(read).transpose()?;
@@ -101,21 +111,53 @@ impl Bucket {
             }
         }
         let store = builder.with_bucket_name(name).build().context("the store's settings")?;
-        Ok(Self { name: name.to_owned(), store })
+        Ok(Self { name: name.to_owned(), store, has_conditions: Arc::new(true.into()) })
     }
 
     /// Uploads a file atomically. After a failure or cancellation, pass `journal` to
     /// [`abort_unfinished`].
-    pub(super) async fn put(&self, file: &Path, key: &str, journal: &Path) -> anyhow::Result<()> {
-        let (mut from, key) = (tokio::fs::File::open(file).await?, Key::parse(key)?);
-        let first = next_part(&mut from).await?;
+    pub async fn put(&self, file: &Path, key: &str, journal: &Path) -> anyhow::Result<()> {
+        let note = |id: &str| {
+            let begun = Unfinished { bucket: self.name.clone(), key: key.into(), id: id.into() };
+            let noted = kijabi_files::replace(journal, &serde_json::to_vec(&begun)?, 0o600);
+            noted.with_context(|| journal.display().to_string())
+        };
+        let has_parts = self.put_parts(tokio::fs::File::open(file).await?, key, note).await?;
+        if has_parts {
+            std::fs::remove_file(journal)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Bucket::put`], and aborts a failed upload at once.
+    pub(crate) async fn upload(&self, file: tokio::fs::File, key: &str) -> anyhow::Result<()> {
+        let mut begun = None;
+        let note = |id: &str| {
+            begun = Some(id.to_owned());
+            Ok(())
+        };
+        let sent = self.put_parts(file, key, note).await;
+        if let Some(id) = begun.filter(|_| sent.is_err()) {
+            let _ =
+                timeout(ABORT_TIMEOUT, self.store.abort_multipart(&Key::parse(key)?, &id)).await;
+        }
+        sent.map(drop)
+    }
+
+    /// Returns whether it took a multipart upload, whose id `note` has got.
+    async fn put_parts(
+        &self,
+        mut from: tokio::fs::File,
+        key: &str,
+        note: impl FnOnce(&str) -> anyhow::Result<()>,
+    ) -> anyhow::Result<bool> {
+        let (key, first) = (Key::parse(key)?, next_part(&mut from).await?);
         if first.len() < PART_BYTES {
             self.store.put(&key, first.into()).await.map_err(concise)?;
-            return Ok(());
+            return Ok(false);
         }
         let id = self.store.create_multipart(&key).await.map_err(concise)?;
-        let begun = Unfinished { bucket: self.name.clone(), key: key.to_string(), id: id.clone() };
-        kijabi_pki::write_private(journal, &serde_json::to_vec(&begun)?)?;
+        note(&id)?;
         let (mut part, mut sent) = (first, Vec::new());
         while !part.is_empty() {
             sent.push(
@@ -124,56 +166,100 @@ impl Bucket {
             part = next_part(&mut from).await?;
         }
         self.store.complete_multipart(&key, &id, sent).await.map_err(concise)?;
-        Ok(std::fs::remove_file(journal)?)
+        Ok(true)
+    }
+
+    pub(crate) async fn replace(&self, key: &str, content: Bytes) -> anyhow::Result<()> {
+        self.store.put(&Key::parse(key)?, content.into()).await.map(drop).map_err(concise)
+    }
+
+    /// Returns false if the object exists. Some servers ignore or refuse the condition, and there
+    /// only the question before it keeps an object from being replaced.
+    pub(crate) async fn create(&self, key: &str, content: Bytes) -> anyhow::Result<bool> {
+        if self.stream(key).await?.is_some() {
+            return Ok(false);
+        }
+        let (path, payload) = (Key::parse(key)?, content.clone().into());
+        if self.has_conditions.load(Ordering::Relaxed) {
+            match self.store.put_opts(&path, payload, PutMode::Create.into()).await {
+                Ok(_) => return Ok(true),
+                Err(object_store::Error::AlreadyExists { .. }) => return Ok(false),
+                Err(error) if !lacks_conditions(&error) => return Err(concise(error)),
+                Err(_) => self.has_conditions.store(false, Ordering::Relaxed),
+            }
+        }
+        self.replace(key, content).await.map(|()| true)
     }
 
     /// Downloads an object to a new file that only its owner can read.
-    pub(super) async fn get(&self, key: &str, file: &Path) -> anyhow::Result<()> {
+    pub async fn get(&self, key: &str, file: &Path) -> anyhow::Result<()> {
         match tokio::fs::remove_file(file).await {
             Err(error) if error.kind() != ErrorKind::NotFound => bail!(error),
             _ => {}
         }
         let made = std::fs::File::options().write(true).create_new(true).mode(0o600).open(file);
         let mut to = tokio::fs::File::from_std(made?);
-        let found = self.store.get(&Key::parse(key)?).await.map_err(concise)?;
-        let bytes = found.meta.size;
-        let (mut parts, mut written) = (found.into_stream(), 0);
-        while let Some(part) = timeout(IDLE_TIMEOUT, parts.next())
-            .await
-            .context("the object store stopped responding")?
-        {
-            let part = part.map_err(concise)?;
-            to.write_all(&part).await?;
-            written += part.len() as u64;
-        }
-        ensure!(written == bytes, "received {written} of {bytes} bytes");
-        to.sync_all().await?;
-        Ok(())
+        copy(self.store.get(&Key::parse(key)?).await.map_err(concise)?, &mut to).await?;
+        Ok(to.sync_all().await?)
     }
 
-    /// Reads at least the first `bytes` of an object.
-    pub(super) async fn head(&self, key: &str, bytes: usize) -> anyhow::Result<Vec<u8>> {
-        let mut parts = self.store.get(&Key::parse(key)?).await.map_err(concise)?.into_stream();
-        let mut head = Vec::new();
+    /// Returns false if there is no such object.
+    pub(crate) async fn download(
+        &self,
+        key: &str,
+        to: &mut tokio::fs::File,
+    ) -> anyhow::Result<bool> {
+        let Some(found) = self.stream(key).await? else { return Ok(false) };
+        copy(found, to).await.map(|()| true)
+    }
+
+    async fn stream(&self, key: &str) -> anyhow::Result<Option<GetResult>> {
+        match self.store.get(&Key::parse(key)?).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            found => found.map(Some).map_err(concise),
+        }
+    }
+
+    /// Reads at least the first `bytes` of an object, if it exists.
+    pub(crate) async fn head(&self, key: &str, bytes: usize) -> anyhow::Result<Option<Vec<u8>>> {
+        let Some(found) = self.stream(key).await? else { return Ok(None) };
+        let (mut parts, mut head) = (found.into_stream(), Vec::new());
         while head.len() < bytes
-            && let Some(part) = timeout(IDLE_TIMEOUT, parts.next()).await?
+            && let Some(part) = timeout(IDLE_TIMEOUT, parts.next()).await.context(SILENT)?
         {
             head.extend_from_slice(&part.map_err(concise)?);
         }
-        Ok(head)
+        Ok(Some(head))
     }
 
-    /// Names of the objects directly below a key.
-    pub(super) async fn list(&self, key: &str) -> anyhow::Result<Vec<String>> {
-        let found = self.store.list_with_delimiter(Some(&Key::parse(key)?)).await;
-        let found = found.map_err(concise)?;
-        let names = found.objects.iter().filter_map(|object| object.location.filename());
-        Ok(names.map(str::to_owned).collect())
+    /// Names and sizes of the objects directly below a key.
+    pub(crate) async fn list(&self, key: &str) -> anyhow::Result<Vec<(String, u64)>> {
+        let key = Key::parse(key)?;
+        let found = timeout(LIST_TIMEOUT, self.store.list_with_delimiter(Some(&key))).await;
+        let found = found.context(SILENT)?.map_err(concise)?.objects.into_iter();
+        Ok(found.filter_map(|it| Some((it.location.filename()?.to_owned(), it.size))).collect())
     }
 
-    pub(super) async fn remove(&self, key: &str) -> anyhow::Result<()> {
+    pub(crate) async fn remove(&self, key: &str) -> anyhow::Result<()> {
         self.store.delete(&Key::parse(key)?).await.map_err(concise)
     }
+}
+
+fn lacks_conditions(error: &object_store::Error) -> bool {
+    matches!(error, object_store::Error::NotImplemented { .. })
+        || error.to_string().contains("501 Not Implemented")
+}
+
+async fn copy(found: GetResult, to: &mut tokio::fs::File) -> anyhow::Result<()> {
+    let bytes = found.meta.size;
+    let (mut parts, mut written) = (found.into_stream(), 0);
+    while let Some(part) = timeout(IDLE_TIMEOUT, parts.next()).await.context(SILENT)? {
+        let part = part.map_err(concise)?;
+        to.write_all(&part).await?;
+        written += part.len() as u64;
+    }
+    ensure!(written == bytes, "received {written} of {bytes} bytes");
+    Ok(to.flush().await?)
 }
 
 async fn next_part(from: &mut tokio::fs::File) -> std::io::Result<Vec<u8>> {

@@ -1,0 +1,12 @@
+//! Where backups and archives are kept: a directory, or a bucket of an S3-compatible store.
+//!
+//! It is public only for the workspace's own crates, and is no stable interface.
+
+mod bucket;
+mod folder;
+mod location;
+mod transport;
+
+pub use self::bucket::{Bucket, abort_unfinished, has_files, variables};
+pub use self::folder::Folder;
+pub use self::location::{Location, SCHEME, Variables};

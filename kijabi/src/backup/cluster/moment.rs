@@ -1,0 +1,92 @@
+//! Makes a cluster backup of a moment of the cluster's archive.
+//!
+//! An archive's attachment is such a backup without its snapshot and its time.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use k8s_openapi::ByteString;
+use kijabi_bucket::{Folder, Location, variables};
+use kijabi_common::tasks;
+use kijabi_store::backup::flags::Moment;
+use serde::{Deserialize, Serialize};
+
+use super::archive::{self, Contents, Description};
+use crate::machine::settings::Settings;
+use crate::machine::{encryption, layout, sealed};
+use crate::process::say;
+
+/// The snapshot, until it is in the backup.
+const SNAPSHOT: &str = "backup.moment";
+
+/// Fields are only ever added.
+#[derive(Serialize, Deserialize)]
+struct Attachment {
+    description: Description,
+    files: BTreeMap<String, ByteString>,
+}
+
+/// This machine's keys and settings as they are now. It is the same while they are.
+pub(super) fn attachment(data: &Path) -> anyhow::Result<Vec<u8>> {
+    let mut description = super::description(data, &Settings::of_machine(data)?.1)?;
+    description.time.clear();
+    let files = super::files(data, sealed::read_files(&data.join(layout::PKI_DIR))?)?;
+    let files = files.into_iter().map(|(name, bytes)| (name, ByteString(bytes))).collect();
+    Ok(serde_json::to_vec(&Attachment { description, files })?)
+}
+
+pub(super) fn without_backup(moment: Moment) -> anyhow::Result<()> {
+    ensure!(moment == Moment::default(), "--to, --to-revision and --timeline need --from-backup");
+    Ok(())
+}
+
+/// The archive there, unless it is a backup's file.
+pub(super) async fn archive_at(location: &Location) -> anyhow::Result<Option<Folder>> {
+    let folder = match location {
+        Location::File(path) if !path.is_dir() => return Ok(None),
+        _ => Folder::open(location, &variables())?,
+    };
+    let is_archive = match (location, folder.list().await) {
+        (Location::File(_), _) => true,
+        // The key of a backup need not be allowed to list.
+        (_, listed) => listed.is_ok_and(|all| all.iter().any(|it| kijabi_archive::is_own(&it.0))),
+    };
+    Ok(is_archive.then_some(folder))
+}
+
+/// Writes the backup `to`, with work files in `data`.
+pub(super) async fn write(
+    from: &Folder,
+    moment: Moment,
+    data: &Path,
+    to: &Path,
+) -> anyhow::Result<()> {
+    let snapshot = super::Fetched { path: data.join(SNAPSHOT), is_copy: true };
+    kijabi_pki::write_private(&snapshot, b"")?;
+    let file = std::fs::File::options().read(true).write(true).open(&*snapshot)?;
+    let restored = kijabi_archive::restore(from, moment.request(false), data, file).await?;
+    for line in kijabi_store::backup::archive::describe(&restored) {
+        say(format_args!("[restore] {line}"));
+    }
+    let all = restored.attachments.iter().map(|it| serde_json::from_slice(it));
+    let mut all =
+        all.collect::<Result<Vec<Attachment>, _>>().context("the archive's keys and settings")?;
+    let Attachment { mut description, mut files } = all.pop().with_context(|| {
+        format!(
+            "{} has no keys and settings of a cluster for that moment, which only --archive-dir saves; \
+             `kijabi backup restore` restores the store alone",
+            from.location()
+        )
+    })?;
+    // The last one was read some seconds after the moment, when a rotation may have dropped a key.
+    let name = format!("pki/{}", encryption::FILE);
+    for older in all.iter().rev().filter_map(|it| it.files.get(&name)) {
+        let newer = files.entry(name.clone()).or_insert_with(|| older.clone());
+        newer.0 = encryption::with_keys_of(&newer.0, &older.0).unwrap_or(newer.0.clone());
+    }
+    description.time = kijabi_archive::time(restored.until_ms.max(restored.since_ms.unwrap_or(0)));
+    let (files, to) = (files.into_iter().map(|(name, it)| (name, it.0)).collect(), to.to_owned());
+    tasks::blocking(move || archive::write(&to, &Contents { description, files }, &snapshot))
+        .await?
+}

@@ -1,0 +1,164 @@
+//! Writes the database of a moment: a snapshot's rows, then a row for each later event, less what a
+//! compaction would drop.
+//!
+//! No state machine runs, so no lease expires meanwhile and each record stays as the source wrote it.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fs::File;
+use std::io::{Read as _, Seek as _};
+
+use anyhow::Context as _;
+use kijabi_disk::bbolt::Writer;
+use kijabi_machine::Row;
+use kijabi_machine::exchange::{Bucket, FINISHED_COMPACTION, SCHEDULED_COMPACTION};
+use kijabi_proto::etcdstorage::Lease;
+use kijabi_proto::mvccpb::KeyValue;
+use kijabi_server::backup::{HashCheck, SnapshotFile};
+use prost::Message as _;
+
+use super::Replay;
+use crate::format::{Segment, row_of};
+use crate::snapshot::{self, scan};
+
+/// For a lease that was gone before the archiver could ask for it.
+const UNKNOWN_TTL_SECONDS: i64 = 60;
+
+pub(super) struct Plan {
+    /// A snapshot whose hash is right, and its revision.
+    pub(super) base: File,
+    pub(super) after: i64,
+    /// The files of the segments, one after the other.
+    pub(super) spool: File,
+    pub(super) lengths: Vec<usize>,
+    pub(super) revision: i64,
+    pub(super) compacted: i64,
+}
+
+/// What the first pass over the rows notes of a key.
+#[derive(Default)]
+struct Key {
+    /// Its last row up to the compacted revision.
+    survivor: Option<Row>,
+    lease: i64,
+}
+
+impl Plan {
+    /// Returns a warning if it had to choose a TTL.
+    pub(super) fn write(mut self, to: File) -> anyhow::Result<Option<String>> {
+        let base = SnapshotFile::open(&snapshot::path_of(&self.base), HashCheck::Skipped)?;
+        let meta = self.meta(&base)?;
+        let (compacted, mut keys) = (self.compacted, HashMap::<Box<[u8]>, Key>::new());
+        let ttls = self.visit_rows(&base, |row, record| {
+            if !keys.contains_key(&record.key[..]) {
+                keys.insert(record.key[..].into(), Key::default());
+            }
+            let key = keys.get_mut(&record.key[..]).expect("it has just been added");
+            (key.survivor, key.lease) =
+                (Some(row).filter(|it| it.main <= compacted).or(key.survivor), record.lease);
+            Ok(())
+        })?;
+        let mut writer = Writer::new(to)?;
+        writer.bucket(Bucket::Key.name())?;
+        self.visit_rows(&base, |row, record| {
+            // As in etcd 3.6, a watch can still begin at the compacted revision.
+            let survives = || {
+                keys[&record.key[..]].survivor == Some(row)
+                    && (!row.tombstone || row.main == compacted)
+            };
+            if row.main > compacted || survives() {
+                writer.put(&row.key(), &record.encode_to_vec())?;
+            }
+            Ok(())
+        })?;
+        writer.bucket(Bucket::Meta.name())?;
+        meta.iter().try_for_each(|(key, value)| writer.put(key, value))?;
+        let unknown = write_leases(&mut writer, &base, &keys, ttls)?;
+        for bucket in Bucket::ALL
+            .into_iter()
+            .filter(|it| !matches!(it, Bucket::Key | Bucket::Meta | Bucket::Lease))
+        {
+            writer.bucket(bucket.name())?;
+            // The snapshot's alarms are not the moment's.
+            if bucket != Bucket::Alarm {
+                scan(&base, bucket, |key, value| Ok(writer.put(key, value)?))?;
+            }
+        }
+        snapshot::seal(writer.finish_unsynced()?.0)?;
+        let warning = format!(
+            "{unknown} leases had ended before their TTL was read, and get {UNKNOWN_TTL_SECONDS} s"
+        );
+        Ok((unknown > 0).then_some(warning))
+    }
+
+    /// The snapshot's metadata, with the later one of its compaction and the plan's.
+    fn meta(&mut self, base: &SnapshotFile) -> anyhow::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+        let (mut rows, compactions) =
+            (BTreeMap::new(), [SCHEDULED_COMPACTION, FINISHED_COMPACTION]);
+        scan(base, Bucket::Meta, |key, value| {
+            if compactions.contains(&key) {
+                self.compacted = self.compacted.max(Row::parse(value).map_or(0, |it| it.main));
+            }
+            rows.insert(key.to_vec(), value.to_vec());
+            Ok(())
+        })?;
+        if self.compacted > 0 {
+            rows.extend(compactions.map(|key| (key.to_vec(), Row::first_key_of(self.compacted))));
+        }
+        Ok(rows)
+    }
+
+    /// Visits the rows up to the moment in their order. Returns the TTLs that the segments have.
+    fn visit_rows(
+        &mut self,
+        base: &SnapshotFile,
+        mut visit: impl FnMut(Row, KeyValue) -> anyhow::Result<()>,
+    ) -> anyhow::Result<HashMap<i64, i64>> {
+        scan(base, Bucket::Key, |key, record| {
+            visit(
+                Row::parse(key).context("the snapshot has an invalid row")?,
+                KeyValue::decode(record)?,
+            )
+        })?;
+        let (mut replay, mut ttls) = (Replay::default(), HashMap::new());
+        self.spool.rewind()?;
+        for length in &self.lengths {
+            let mut file = vec![0; *length];
+            self.spool.read_exact(&mut file)?;
+            let segment = Segment::decode(file.into()).context("a work file")?;
+            ttls.extend(segment.header.leases.iter().map(|it| (it.id, it.ttl)));
+            replay.visit(&segment, |event, sub| {
+                let (row, record) = row_of(event, sub);
+                if row.main > self.after && row.main <= self.revision {
+                    visit(row, record)
+                } else {
+                    Ok(())
+                }
+            })?;
+        }
+        Ok(ttls)
+    }
+}
+
+/// Writes the leases that have keys: the watch does not tell when another one ends. Returns for how
+/// many the TTL is unknown.
+fn write_leases(
+    writer: &mut Writer,
+    base: &SnapshotFile,
+    keys: &HashMap<Box<[u8]>, Key>,
+    mut ttls: HashMap<i64, i64>,
+) -> anyhow::Result<usize> {
+    scan(base, Bucket::Lease, |_, record| {
+        let lease = Lease::decode(record)?;
+        ttls.entry(lease.id).or_insert(lease.ttl);
+        Ok(())
+    })?;
+    let ids = keys.values().map(|it| it.lease).filter(|id| *id != 0);
+    let (ids, mut unknown) = (ids.map(|id| (id.to_be_bytes(), id)).collect::<BTreeMap<_, _>>(), 0);
+    writer.bucket(Bucket::Lease.name())?;
+    for (key, id) in ids {
+        unknown += usize::from(!ttls.contains_key(&id));
+        let ttl = ttls.get(&id).copied().unwrap_or(UNKNOWN_TTL_SECONDS);
+        writer.put(&key, &Lease { id, ttl, remaining_ttl: 0 }.encode_to_vec())?;
+    }
+    Ok(unknown)
+}

@@ -1,0 +1,174 @@
+//! Restores a moment as a snapshot file: reads the segments from a snapshot up to that moment, and
+//! stops at the first one that is missing or damaged.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::path::Path;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use kijabi_base::tasks;
+use kijabi_bucket::Folder;
+
+use super::database::Plan;
+use super::moment::{Progress, Target};
+use crate::format::{Fault, Segment, Snapshot, time};
+use crate::index::{Chain, Index};
+use crate::snapshot::{self, work_file};
+
+/// What to restore.
+#[derive(Clone, Copy, Debug)]
+pub struct Request {
+    /// The moment.
+    pub target: Target,
+    /// Needed only if several timelines have that moment.
+    pub timeline: Option<u64>,
+    /// Whether it gets the old revisions that the source still had. Otherwise it is compacted.
+    pub keeps_history: bool,
+}
+
+/// The moment that was restored.
+#[derive(Debug)]
+pub struct Restored {
+    /// Its timeline.
+    pub timeline: u64,
+    /// Its revision.
+    pub revision: i64,
+    /// It has every write that was acknowledged before this time, if that is known.
+    pub since_ms: Option<u64>,
+    /// It has no write that began after this time.
+    pub until_ms: u64,
+    /// What the operator has to know.
+    pub warnings: Vec<String>,
+    /// Those since the snapshot, the oldest first.
+    pub attachments: Vec<Bytes>,
+}
+
+/// The segments from a snapshot up to a moment.
+struct Fetched {
+    progress: Progress,
+    /// The files, one after the other.
+    spool: File,
+    lengths: Vec<usize>,
+    compacted: i64,
+    auth: u64,
+    attachments: Vec<Bytes>,
+}
+
+/// Writes the snapshot of a moment into the empty file `to`, without a sync. `work_dir` needs room
+/// for a snapshot and the segments after it.
+pub async fn restore(
+    folder: &Folder,
+    request: Request,
+    work_dir: &Path,
+    to: File,
+) -> anyhow::Result<Restored> {
+    let index = Index::list(folder).await?;
+    let (chains, mut warnings) = (index.chains(folder).await?, Vec::new());
+    let chain = request.target.chain(&chains, request.timeline)?;
+    let timeline = chain.snapshots[0].timeline;
+    if request.target == Target::Last
+        && request.timeline.is_none()
+        && chains[0].snapshots[0].timeline != timeline
+    {
+        warnings.push(format!("this is timeline {timeline}; earlier ones have the store before it was restored or replaced"));
+    }
+    for base in chain.snapshots.iter().rev().filter(|it| request.target.is_after(it)) {
+        let fetched = fetch(folder, &index, chain, base, request.target, work_dir).await?;
+        let (revision, since_ms, until_ms) = fetched.progress.resolve()?;
+        let file = work_file(work_dir)?;
+        if let Err(fault) = snapshot::unpack(folder, base, work_dir, file.try_clone()?).await? {
+            warnings.push(format!("{} {fault}", folder.location().join(&base.name())));
+            continue;
+        }
+        if fetched.auth != base.auth {
+            let taken = time(base.time_ms);
+            warnings.push(format!(
+                "users and roles are those of {taken}, and were changed since: check them"
+            ));
+        }
+        let Fetched { spool, lengths, compacted, attachments, .. } = fetched;
+        let compacted = if request.keeps_history { compacted.min(revision) } else { revision };
+        let plan = Plan { base: file, after: base.revision, spool, lengths, revision, compacted };
+        warnings.extend(tasks::blocking(move || plan.write(to)).await??);
+        let since_ms = Some(since_ms).filter(|it| *it > 0);
+        return Ok(Restored { timeline, revision, since_ms, until_ms, warnings, attachments });
+    }
+    bail!("{} has no snapshot that is whole: {}", request.target, warnings.join("; "))
+}
+
+async fn fetch(
+    folder: &Folder,
+    index: &Index,
+    chain: &Chain,
+    base: &Snapshot,
+    target: Target,
+    work_dir: &Path,
+) -> anyhow::Result<Fetched> {
+    let (progress, spool) = (Progress::new(target, base), work_file(work_dir)?);
+    let mut fetched = Fetched {
+        progress,
+        spool,
+        lengths: Vec::new(),
+        compacted: 0,
+        auth: base.auth,
+        attachments: Vec::new(),
+    };
+    let (mut segments, mut broken) = (index.stream(folder, base.sequence..=chain.end), None);
+    while let Some((sequence, read)) = segments.try_next().await? {
+        let reached = fetched.progress.revision;
+        let fault = match read {
+            Ok(it) if it.header.chain != base.chain => {
+                "begins again without its snapshot".to_owned()
+            }
+            Ok(it) if it.header.after > reached => Fault::Damaged("it skips revisions").to_string(),
+            // A fault among the segments that the snapshot has made needless does not count.
+            Ok(it) if broken.is_some() && it.header.after >= base.revision => break,
+            Ok(it) => {
+                broken = None;
+                let has_passed_base = it.header.revision >= base.revision;
+                fetched.add(it).context("cannot write a work file")?;
+                // The segment that has the revision also has the attachment for it.
+                if fetched.progress.is_reached() && has_passed_base {
+                    break;
+                }
+                continue;
+            }
+            Err(fault) => fault.to_string(),
+        };
+        broken
+            .get_or_insert(format!("{} {fault}", folder.location().join(&Segment::name(sequence))));
+        if reached > base.revision {
+            break;
+        }
+    }
+    if let Some(broken) = broken.filter(|_| !fetched.progress.is_reached()) {
+        let (revision, before) = (fetched.progress.revision, fetched.progress.before);
+        return Err(anyhow!(
+            "{broken}. The last moment before it that is whole is revision {revision}, at {}: restore that with \
+             --to-revision {revision}",
+            time(before.answered_ms)
+        ));
+    }
+    let name = base.name();
+    ensure!(
+        !fetched.lengths.is_empty() || fetched.progress.is_reached(),
+        "the segments after {name} are missing, and with them all after revision {}",
+        base.revision
+    );
+    Ok(fetched)
+}
+
+impl Fetched {
+    fn add(&mut self, segment: Segment) -> std::io::Result<()> {
+        let Segment { header, file, .. } = segment;
+        self.progress.add(&header);
+        (self.compacted, self.auth) = (header.compacted, header.auth);
+        if !header.attachment.is_empty() && self.attachments.last() != Some(&header.attachment) {
+            self.attachments.push(Bytes::copy_from_slice(&header.attachment));
+        }
+        self.lengths.push(file.len());
+        self.spool.write_all(&file)
+    }
+}

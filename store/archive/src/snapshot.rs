@@ -1,0 +1,186 @@
+//! Takes a snapshot of the source, and packs and unpacks its file.
+//!
+//! Work files have no name, so a killed process leaves none. They are opened again through `/proc`.
+
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Read, Seek as _, Write};
+use std::ops::ControlFlow;
+use std::os::fd::AsRawFd as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use kijabi_base::limits::SNAPSHOT_DISK_RESERVE_BYTES;
+use kijabi_base::{clock, tasks};
+use kijabi_bucket::Folder;
+use kijabi_machine::Row;
+use kijabi_machine::exchange::{Bucket, Taking};
+use kijabi_machine::state::StateBatch;
+use kijabi_server::backup::SnapshotFile;
+use kijabi_source::{Head, Link};
+use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
+use ring::digest::{Context, SHA256};
+
+use crate::format::{Fault, Mark, Snapshot, fingerprint};
+
+const HASH_BYTES: usize = 32;
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// A snapshot that is not in the archive yet.
+pub(crate) struct Taken {
+    pub(crate) packed: File,
+    pub(crate) mark: Mark,
+    pub(crate) auth: u64,
+    pub(crate) facts: Facts,
+}
+
+/// What a snapshot's rows tell.
+#[derive(Default)]
+pub(crate) struct Facts {
+    pub(crate) revision: i64,
+    pub(crate) compacted: i64,
+    /// The fingerprints of the first rows of its revision, and of the one that was asked for.
+    pub(crate) first_row: u64,
+    pub(crate) asked_row: u64,
+    /// The revision to which a restore has raised it.
+    pub(crate) raised: i64,
+}
+
+pub(crate) fn work_file(directory: &Path) -> anyhow::Result<File> {
+    let file = tempfile::tempfile_in(directory);
+    file.with_context(|| format!("cannot create a file in {}", directory.display()))
+}
+
+pub(crate) fn path_of(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
+/// A number that changes with the source's users and roles.
+pub(crate) async fn auth(link: &Link) -> Result<u64, kijabi_source::Error> {
+    let status = link.auth_status().await?;
+    Ok(status.map_or(0, |(is_enabled, revision)| revision << 1 | u64::from(is_enabled)))
+}
+
+/// Asks the source for nothing unless there is room for the snapshot and for its packed copy.
+/// `head` is from the same member. `asked` is a revision whose first row is of interest.
+pub(crate) async fn take(
+    link: &Link,
+    head: Head,
+    asked: i64,
+    work_dir: &Path,
+) -> anyhow::Result<Taken> {
+    let (plain, packed) = (work_file(work_dir)?, work_file(work_dir)?);
+    let bytes = link.status().await?.db_size.unsigned_abs();
+    let free = kijabi_disk::space::available(work_dir).unwrap_or(u64::MAX);
+    let needed = bytes.saturating_mul(2).saturating_add(bytes.min(SNAPSHOT_DISK_RESERVE_BYTES));
+    ensure!(
+        free >= needed,
+        "{} has {free} free bytes, but a snapshot needs {needed}",
+        work_dir.display()
+    );
+    let auth = auth(link).await?;
+    let file = link.snapshot(&path_of(&plain), free / 2).await?;
+    let answered_ms = clock::wall_ms();
+    let packing = tasks::blocking(move || {
+        let facts = examine(&file, asked)?;
+        let info = FrameInfo::new().block_size(BlockSize::Max256KB);
+        let mut frame = FrameEncoder::with_frame_info(info, packed);
+        io::copy(&mut BufReader::with_capacity(BUFFER_BYTES, plain), &mut frame)?;
+        anyhow::Ok((facts, frame.finish()?))
+    });
+    let (facts, packed) = packing.await?.context("the source's snapshot")?;
+    ensure!(facts.revision >= head.revision, "{} has sent an outdated snapshot", link.url);
+    let mark = Mark { asked_ms: head.time_ms, answered_ms, revision: facts.revision };
+    Ok(Taken { packed, mark, auth, facts })
+}
+
+/// Checks that a restore can import every row.
+fn examine(file: &SnapshotFile, asked: i64) -> anyhow::Result<Facts> {
+    let (mut importer, mut batch) = (Taking::default(), StateBatch::default());
+    let (mut facts, mut first_row) = (Facts::default(), (0, Vec::new()));
+    for bucket in Bucket::ALL {
+        scan(file, bucket, |key, record| {
+            batch.ops.clear();
+            importer.row(bucket, key, record, &mut batch)?;
+            match Row::parse(key).filter(|row| bucket == Bucket::Key && row.sub == 0) {
+                Some(row) if record.is_empty() => facts.raised = row.main,
+                Some(row) => {
+                    first_row.0 = row.main;
+                    record.clone_into(&mut first_row.1);
+                    if row.main == asked {
+                        facts.asked_row = fingerprint(record);
+                    }
+                }
+                None => {}
+            }
+            Ok(())
+        })?;
+    }
+    (facts.revision, facts.compacted) = (importer.revision(), importer.compacted().unwrap_or(0));
+    if first_row.0 == facts.revision {
+        facts.first_row = fingerprint(&first_row.1);
+    }
+    Ok(facts)
+}
+
+/// Visits the rows of a bucket until `visit` fails.
+pub(crate) fn scan(
+    file: &SnapshotFile,
+    bucket: Bucket,
+    mut visit: impl FnMut(&[u8], &[u8]) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let mut result = Ok(());
+    file.scan(bucket, &mut |key, value| {
+        result = visit(key, value);
+        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    result
+}
+
+/// Unpacks a snapshot of the archive into `to`, and checks the hash at its end.
+pub(crate) async fn unpack(
+    folder: &Folder,
+    snapshot: &Snapshot,
+    work_dir: &Path,
+    to: impl Write + Send + 'static,
+) -> anyhow::Result<Result<(), Fault>> {
+    let Some(file) = folder.fetch(&snapshot.name(), work_dir).await? else {
+        return Ok(Err(Fault::Missing));
+    };
+    let copied = tasks::blocking(move || copy_checked(FrameDecoder::new(BufReader::new(file)), to));
+    let is_whole = copied.await?.with_context(|| format!("cannot unpack {}", snapshot.name()))?;
+    Ok(if is_whole { Ok(()) } else { Err(Fault::Damaged("its checksum is wrong")) })
+}
+
+/// Returns whether the bytes end with the SHA-256 of those before.
+fn copy_checked(mut from: impl Read, to: impl Write) -> io::Result<bool> {
+    let (mut sum, mut to, mut buffer) = (Context::new(&SHA256), BufWriter::new(to), Vec::new());
+    loop {
+        match from.by_ref().take(BUFFER_BYTES as u64).read_to_end(&mut buffer) {
+            Ok(0) => break,
+            Ok(_) => {}
+            // The decoder's errors have no number.
+            Err(error) if error.raw_os_error().is_none() => {
+                return Ok(false);
+            }
+            Err(error) => return Err(error),
+        }
+        let known = buffer.len().saturating_sub(HASH_BYTES);
+        sum.update(&buffer[..known]);
+        to.write_all(buffer.drain(..known).as_slice())?;
+    }
+    to.write_all(&buffer)?;
+    to.flush()?;
+    Ok(sum.finish().as_ref() == buffer)
+}
+
+/// Appends the hash that makes a database a snapshot.
+pub(crate) fn seal(mut file: File) -> io::Result<()> {
+    let (mut sum, mut buffer) = (Context::new(&SHA256), vec![0; BUFFER_BYTES]);
+    file.rewind()?;
+    loop {
+        match file.read(&mut buffer)? {
+            0 => return file.write_all(sum.finish().as_ref()),
+            bytes => sum.update(&buffer[..bytes]),
+        }
+    }
+}

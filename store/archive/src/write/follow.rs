@@ -1,0 +1,244 @@
+//! Follows the source on one connection: collects events and marks, and writes a segment in each
+//! interval, or sooner if it is full.
+//!
+//! A segment without events is written too. It dates the moments of an idle store, and tells other
+//! archivers that this one lives.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use kijabi_base::clock::{self, Instant};
+use kijabi_base::tasks::{self, Shutdown};
+use kijabi_proto::standby::Lease;
+use kijabi_source::{self as source, Head, Link, Revisions};
+use tokio::sync::mpsc;
+use tokio::time::Interval;
+
+use super::draft::Draft;
+use super::metrics::Task;
+use super::resume::{self, Break};
+use super::{Archiver, Written};
+use crate::format::{HEAD_BYTES, Header, Mark, Segment};
+use crate::snapshot;
+
+/// How often the source's revision is read, which is how exact a time is.
+const MARK_INTERVAL: Duration = Duration::from_millis(250);
+/// Readings that wait while a segment is written.
+const READINGS_MAX: usize = 4_096;
+const QUESTIONS_IN_FLIGHT_MAX: usize = 32;
+/// How long a watch may be silent about revisions that the source is known to have.
+const SILENCE_MAX: Duration = Duration::from_secs(120);
+/// How long a stopping archiver waits for the source's last revisions.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) enum End {
+    Stopped,
+    /// Another archiver has written the segment.
+    Taken,
+    Broken(Break),
+}
+
+struct Reading {
+    head: Head,
+    answered_ms: u64,
+    compacted: i64,
+    auth: u64,
+}
+
+struct Follower<'a> {
+    archiver: &'a Archiver,
+    link: &'a Link,
+    draft: &'a mut Draft,
+    revisions: Revisions,
+    readings: mpsc::Receiver<Result<Reading, source::Error>>,
+    /// When the watch last brought events, or lacked none.
+    heard: Instant,
+    bytes: u64,
+}
+
+pub(super) async fn run(
+    archiver: &Archiver,
+    link: &Link,
+    draft: &mut Draft,
+    revisions: Revisions,
+    stop: &Shutdown,
+) -> anyhow::Result<End> {
+    let (sender, readings) = mpsc::channel(READINGS_MAX);
+    let (heard, compacted) = (clock::now(), draft.header.compacted);
+    let mut follower = Follower { archiver, link, draft, revisions, readings, heard, bytes: 0 };
+    let reading = async {
+        let Err(error) = keep_reading(link, compacted, archiver.interval(), &sender).await;
+        let _ = sender.send(Err(error)).await;
+        std::future::pending::<Infallible>().await
+    };
+    tokio::select! {
+        ended = follower.run(stop) => ended,
+        never = reading => match never {},
+    }
+}
+
+async fn keep_reading(
+    link: &Link,
+    mut compacted: i64,
+    interval: Duration,
+    readings: &mpsc::Sender<Result<Reading, source::Error>>,
+) -> Result<Infallible, source::Error> {
+    let (mut ticks, mut due, mut auth) =
+        (clock::every(MARK_INTERVAL.min(interval)), clock::now(), 0);
+    loop {
+        ticks.tick().await;
+        if due <= clock::now() {
+            due = clock::now() + interval;
+            compacted = link.compacted_above(compacted).await?.unwrap_or(compacted);
+            auth = snapshot::auth(link).await?;
+        }
+        let head = link.head().await?;
+        let _ = readings.try_send(Ok(Reading {
+            head,
+            answered_ms: clock::wall_ms() + 1,
+            compacted,
+            auth,
+        }));
+    }
+}
+
+impl Follower<'_> {
+    async fn run(&mut self, stop: &Shutdown) -> anyhow::Result<End> {
+        let mut ticks = clock::every(self.archiver.interval());
+        loop {
+            let ended = self.collect(&mut ticks, stop).await.transpose();
+            // What has come from a source that has failed may exist nowhere else.
+            if (ended.is_none() || self.draft.has_news()) && !self.write().await? {
+                return Ok(End::Taken);
+            }
+            if let Some(ended) = ended {
+                return ended;
+            }
+        }
+    }
+
+    /// Returns `None` when a segment is due.
+    async fn collect(
+        &mut self,
+        ticks: &mut Interval,
+        stop: &Shutdown,
+    ) -> anyhow::Result<Option<End>> {
+        while !self.draft.is_full() {
+            tokio::select! {
+                batch = self.revisions.next() => match batch {
+                    Ok(batch) => {
+                        self.draft.push(batch);
+                        self.heard = clock::now();
+                    }
+                    Err(gap @ source::Error::Gap { .. }) => {
+                        return Ok(Some(End::Broken(Break::Restored(gap.to_string()))));
+                    }
+                    Err(error) => return Err(error.into()),
+                },
+                Some(reading) = self.readings.recv() => {
+                    if let Some(found) = self.note(reading?)? {
+                        return Ok(Some(End::Broken(found)));
+                    }
+                    self.ask_leases().await?;
+                }
+                _ = ticks.tick() => break,
+                () = stop.wait() => {
+                    let _ = tokio::time::timeout(DRAIN_TIMEOUT, self.drain()).await;
+                    return Ok(Some(End::Stopped));
+                }
+            }
+        }
+        self.ask_leases().await.map(|()| None)
+    }
+
+    fn note(&mut self, reading: Reading) -> anyhow::Result<Option<Break>> {
+        let Reading { head, answered_ms, compacted, auth } = reading;
+        let header = &mut self.draft.header;
+        if let Some(found) = resume::contradiction(header, &head) {
+            return Ok(Some(found));
+        }
+        header.raft_index = head.raft_index.unwrap_or(header.raft_index);
+        (header.compacted, header.auth) = (compacted, auth);
+        if head.revision <= header.revision {
+            self.heard = clock::now();
+        }
+        ensure!(self.heard.elapsed() < SILENCE_MAX, "the source's watch is silent");
+        self.draft.mark(Mark { asked_ms: head.time_ms, answered_ms, revision: head.revision });
+        Ok(None)
+    }
+
+    async fn drain(&mut self) -> anyhow::Result<()> {
+        let head = self.link.head().await?;
+        let Header { compacted, auth, .. } = self.draft.header;
+        if self
+            .note(Reading { head, answered_ms: clock::wall_ms() + 1, compacted, auth })?
+            .is_none()
+        {
+            while self.draft.header.revision < head.revision && !self.draft.is_full() {
+                self.draft.push(self.revisions.next().await?);
+            }
+        }
+        self.ask_leases().await
+    }
+
+    /// A lease that is gone already stays unknown.
+    async fn ask_leases(&mut self) -> anyhow::Result<()> {
+        let link = self.link;
+        let ask =
+            |id| async move { link.lease_ttl(id).await.map(|it| it.map(|ttl| Lease { id, ttl })) };
+        let ids = std::mem::take(&mut self.draft.new_leases);
+        let mut answers = stream::iter(ids).map(ask).buffer_unordered(QUESTIONS_IN_FLIGHT_MAX);
+        while let Some(lease) = answers.next().await {
+            self.draft.header.leases.extend(lease?);
+        }
+        Ok(())
+    }
+
+    /// Returns false if another archiver has taken this segment's place, or the last one's.
+    async fn write(&mut self) -> anyhow::Result<bool> {
+        self.attach().await?;
+        let (archiver, header) = (self.archiver, &mut self.draft.header);
+        let (chain, horizon) = *archiver.horizon.lock();
+        if chain == header.chain {
+            header.horizon = header.horizon.max(horizon);
+        }
+        (header.written_ms, header.interval_ms) =
+            (clock::wall_ms() + 1, archiver.interval().as_millis() as u64);
+        let (folder, sequence, file) = (&archiver.folder, header.sequence, self.draft.encode());
+        let head_of = async |sequence| folder.read(&Segment::name(sequence), HEAD_BYTES).await;
+        if let Some(previous) = &self.draft.previous {
+            let gone = || {
+                anyhow!("{} has disappeared", folder.location().join(&Segment::name(sequence - 1)))
+            };
+            if head_of(sequence - 1).await?.ok_or_else(gone)? != *previous {
+                return Ok(false);
+            }
+        }
+        // A request that was repeated finds its own file.
+        if !folder.create(&Segment::name(sequence), file.clone()).await?
+            && head_of(sequence).await?.as_deref() != Some(&file[..HEAD_BYTES])
+        {
+            return Ok(false);
+        }
+        self.bytes += file.len() as u64;
+        let header = Arc::new(self.draft.header.clone());
+        archiver.metrics.succeed(&header);
+        *archiver.written.lock() =
+            Some(Written { header, url: self.link.url.clone(), bytes: self.bytes });
+        self.draft.advance(&file);
+        Ok(true)
+    }
+
+    /// It is read after the segment's events, so it has what they need.
+    async fn attach(&mut self) -> anyhow::Result<()> {
+        let Some(attach) = self.archiver.options.attach.clone() else { return Ok(()) };
+        let read = tasks::blocking(move || attach()).await.context("the attachment")?;
+        self.archiver.metrics.report(Task::Attachment, read.as_ref().err());
+        self.draft.attach(read.ok().map(Bytes::from));
+        Ok(())
+    }
+}

@@ -1,0 +1,117 @@
+//! The series `kijabi_archive_*`, and an archiver's current problems.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kijabi_base::clock;
+use kijabi_base::metrics::register;
+use parking_lot::Mutex;
+use prometheus::{Gauge, IntGauge, Registry};
+
+use crate::format::Header;
+
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// The parts of an archiver that fail on their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Task {
+    Segments,
+    Attachment,
+    Snapshots,
+    Pruning,
+}
+
+/// How an archiver is doing. Clones share state.
+#[derive(Clone)]
+pub struct Metrics {
+    lag: Gauge,
+    revision: IntGauge,
+    failing: IntGauge,
+    pub(super) last_gap: IntGauge,
+    state: Arc<Mutex<State>>,
+}
+
+struct State {
+    /// The archive has all that was acknowledged before this time. At first it is the start.
+    current_ms: u64,
+    problems: BTreeMap<Task, String>,
+}
+
+impl Metrics {
+    /// Registers the series.
+    pub fn new(registry: &Registry) -> Self {
+        let gauge = |name: &str, help: &str| register(registry, IntGauge::new(name, help));
+        let lag = Gauge::new(
+            "kijabi_archive_lag_seconds",
+            "Time since the archive was last known to be complete.",
+        );
+        Self {
+            lag: register(registry, lag),
+            revision: gauge("kijabi_archive_revision", "The last revision in the archive."),
+            failing: gauge(
+                "kijabi_archive_failing",
+                "Whether the last segment, snapshot or pruning has failed.",
+            ),
+            last_gap: gauge(
+                "kijabi_archive_last_gap_timestamp_seconds",
+                "When this archiver last found a gap or began a new timeline.",
+            ),
+            state: Arc::new(Mutex::new(State {
+                current_ms: clock::wall_ms(),
+                problems: BTreeMap::new(),
+            })),
+        }
+    }
+
+    /// What is wrong, if the archive is more than `lag_max` behind, or a background task has failed.
+    pub fn problem(&self, lag_max: Duration) -> Option<String> {
+        let (lag, state) = (self.lag(), self.state.lock());
+        if lag > lag_max {
+            let why = state.problems.get(&Task::Segments).map(|it| format!(": {it}"));
+            return Some(format!("it is {} s behind{}", lag.as_secs(), why.unwrap_or_default()));
+        }
+        state.problems.range(Task::Attachment..).next().map(|it| it.1.clone())
+    }
+
+    fn lag(&self) -> Duration {
+        Duration::from_millis(clock::wall_ms().saturating_sub(self.state.lock().current_ms))
+    }
+
+    /// The archive ends with this segment.
+    pub(super) fn note(&self, last: &Header) {
+        self.state.lock().current_ms = last.until.asked_ms;
+        self.revision.set(last.revision);
+    }
+
+    /// This segment has just been written.
+    pub(super) fn succeed(&self, last: &Header) {
+        self.note(last);
+        self.report(Task::Segments, None);
+    }
+
+    /// Logs a task's outcome if it is not the same as before.
+    pub(super) fn report(&self, task: Task, error: Option<&anyhow::Error>) {
+        let problems = &mut self.state.lock().problems;
+        match error.map(|it| format!("{it:#}")) {
+            Some(why) if problems.get(&task) != Some(&why) => {
+                tracing::warn!(?task, why, "the archiver has failed, and will try again");
+                problems.insert(task, why);
+            }
+            None if problems.remove(&task).is_some() => {
+                tracing::info!(?task, "the archiver works again");
+            }
+            _ => {}
+        }
+        self.failing.set((!problems.is_empty()).into());
+    }
+
+    pub(super) async fn update(&self) -> Infallible {
+        let mut ticks = clock::every(INTERVAL);
+        loop {
+            ticks.tick().await;
+            self.lag.set(self.lag().as_secs_f64());
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! The archiver: connects to a member, continues the archive's last chain or begins a new one, and
+//! follows the source until something fails.
+//!
+//! Segments are numbered, and each is created only if its name is free. So of several archivers one
+//! writes, and the others wait until it has fallen silent.
+
+mod draft;
+mod follow;
+mod metrics;
+mod resume;
+mod upkeep;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow};
+use kijabi_base::backoff::{Backoff, Retries};
+use kijabi_base::clock::{self, Instant};
+use kijabi_base::tasks::Shutdown;
+use kijabi_bucket::Folder;
+use kijabi_source::{Head, Link, Revisions};
+use kijabi_store_flags::StoreFlags;
+use parking_lot::Mutex;
+
+use self::draft::Draft;
+use self::follow::End;
+pub use self::metrics::Metrics;
+use self::metrics::Task;
+use self::resume::Break;
+use crate::format::{Fault, Header, Snapshot};
+use crate::index::{self, Index};
+use crate::snapshot;
+
+const RECONNECT: Backoff = Backoff { min: Duration::from_millis(50), max: Duration::from_secs(3) };
+/// Between two snapshots that begin a chain, which cost the source much.
+const SNAPSHOT_AGAIN: Backoff =
+    Backoff { min: Duration::from_secs(1), max: Duration::from_secs(600) };
+/// After following for so long, earlier failures no longer count.
+const STEADY: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// It is written before each snapshot, so that a dead destination costs the source none.
+const NOTE: (&str, &str) =
+    ("kijabi-archive.txt", "An archive of an etcd v3 store. `kijabi backup status` reads it.\n");
+
+/// Gives what a restore needs besides the store's data. It may block.
+pub type Attach = Arc<dyn Fn() -> anyhow::Result<Vec<u8>> + Send + Sync>;
+
+/// An archiver's settings.
+pub struct Options {
+    /// The store.
+    pub source: StoreFlags,
+    /// For how long a moment can be restored.
+    pub keep: Duration,
+    /// How far it may be behind. It writes a segment in half of this time.
+    pub max_lag: Duration,
+    /// Where a snapshot is downloaded to.
+    pub work_dir: PathBuf,
+    /// It is asked before each segment.
+    pub attach: Option<Attach>,
+}
+
+/// Keeps an archive current.
+pub struct Archiver {
+    folder: Folder,
+    options: Options,
+    metrics: Metrics,
+    /// The last segment, while this archiver writes.
+    written: Mutex<Option<Written>>,
+    /// A chain, and the horizon for its next segments.
+    horizon: Mutex<(u64, u64)>,
+}
+
+#[derive(Clone)]
+struct Written {
+    header: Arc<Header>,
+    url: String,
+    /// Of all segments since the connection began.
+    bytes: u64,
+}
+
+/// What one connection tells the next.
+struct Memory {
+    /// No other archiver was writing when the archive ended with this segment.
+    quiet_at: Option<u64>,
+    /// Whether another one has taken a segment's name since this one last wrote.
+    has_rival: bool,
+    /// A chain, and a break in it that only its watch has shown.
+    broken: Option<(u64, Break)>,
+    snapshots: Retries,
+    next_snapshot: Instant,
+}
+
+impl Archiver {
+    /// Touches nothing yet.
+    pub fn new(folder: Folder, options: Options, metrics: Metrics) -> Self {
+        Self { folder, options, metrics, written: Mutex::default(), horizon: Mutex::default() }
+    }
+
+    /// Fails unless one endpoint admits it, and the destination can be listed and written.
+    pub async fn check(&self) -> anyhow::Result<()> {
+        let mut failures = Vec::new();
+        for url in &self.options.source.endpoints {
+            match self.connect(url).await {
+                Ok(_) => {
+                    Index::list(&self.folder).await?.tail(&self.folder).await?;
+                    self.probe().await?;
+                    return snapshot::work_file(&self.options.work_dir).map(drop);
+                }
+                Err(error) => failures.push(format!("{error:#}")),
+            }
+        }
+        Err(anyhow!(failures.join("; ")))
+    }
+
+    /// Archives until `stop`, and then up to the source's current revision if that is near.
+    pub async fn run(&self, stop: &Shutdown) {
+        tokio::select! {
+            () = self.keep_following(stop) => {}
+            never = upkeep::run(self) => match never {},
+            never = self.metrics.update() => match never {},
+        }
+    }
+
+    fn interval(&self) -> Duration {
+        self.options.max_lag / 2
+    }
+
+    async fn probe(&self) -> anyhow::Result<()> {
+        self.folder.replace(NOTE.0, NOTE.1.into()).await
+    }
+
+    async fn connect(&self, url: &str) -> anyhow::Result<Link> {
+        let connecting = tokio::time::timeout(CONNECT_TIMEOUT, self.options.source.connect(url));
+        let connection = connecting.await.map_err(|_| anyhow!("no answer in time")).flatten();
+        let link = Link { url: url.to_owned(), connection: connection.context(url.to_owned())? };
+        link.check_rights().await?;
+        Ok(link)
+    }
+
+    async fn keep_following(&self, stop: &Shutdown) {
+        let (snapshots, next_snapshot) = (SNAPSHOT_AGAIN.retries(), clock::now());
+        let mut memory =
+            Memory { quiet_at: None, has_rival: false, broken: None, snapshots, next_snapshot };
+        let mut retries = RECONNECT.retries();
+        for url in self.options.source.endpoints.iter().cycle() {
+            let started = clock::now();
+            let ended = self.session(url, &mut memory, stop).await;
+            if self.written.lock().take().is_some() && started.elapsed() > STEADY {
+                retries.reset();
+                memory.snapshots.reset();
+            }
+            let mut pause = Duration::ZERO;
+            if let Err(error) = ended {
+                self.metrics.report(Task::Segments, Some(&error));
+                pause = retries.failed();
+            }
+            if tokio::time::timeout(pause, stop.wait()).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    async fn session(&self, url: &str, memory: &mut Memory, stop: &Shutdown) -> anyhow::Result<()> {
+        let opening = async {
+            let link = self.connect(url).await?;
+            anyhow::Ok(self.open(&link, memory).await?.map(|it| (link, it)))
+        };
+        let opened = tokio::select! {
+            opened = opening => opened?,
+            () = stop.wait() => None,
+        };
+        let Some((link, (mut draft, revisions))) = opened else { return Ok(()) };
+        let ended = follow::run(self, &link, &mut draft, revisions, stop).await;
+        if let Some(written) = &*self.written.lock() {
+            (memory.quiet_at, memory.has_rival) = (Some(written.header.sequence), false);
+        }
+        match ended? {
+            End::Stopped => {}
+            End::Taken => memory.has_rival = true,
+            End::Broken(why) => memory.broken = Some((draft.header.chain, why)),
+        }
+        Ok(())
+    }
+
+    /// Returns the next segment, and a watch from its revision. `None` after a wait.
+    async fn open(
+        &self,
+        link: &Link,
+        memory: &mut Memory,
+    ) -> anyhow::Result<Option<(Draft, Revisions)>> {
+        let index = Index::list(&self.folder).await?;
+        let tail = index.tail(&self.folder).await?;
+        // After the tail was read, so that it cannot be older.
+        let head = link.head().await?;
+        let Some(tail) = tail else {
+            return self.begin(link, head, &index, None, memory).await;
+        };
+        let noted =
+            memory.broken.as_ref().filter(|it| it.0 == tail.header.chain).map(|it| it.1.clone());
+        let resumed = resume::check(link, head, &index, &tail.header, noted).await?;
+        let is_other_source = matches!(resumed, Err(Break::Restored(_)));
+        if !is_other_source {
+            self.metrics.note(&tail.header);
+        }
+        if (is_other_source || memory.has_rival) && memory.quiet_at != Some(index.end()) {
+            drop(resumed);
+            memory.quiet_at =
+                self.wait_for_silence(tail.header, index.end(), is_other_source).await?;
+            return Ok(None);
+        }
+        match resumed {
+            Ok((revisions, first)) => {
+                let mut draft = Draft::after(&tail);
+                if let Some(batch) = first {
+                    draft.push(batch);
+                }
+                Ok(Some((draft, revisions)))
+            }
+            Err(why) => self.begin(link, head, &index, Some((&tail.header, why)), memory).await,
+        }
+    }
+
+    /// Returns the last segment once its writer has missed its turn; `None` if a new chain begins.
+    async fn wait_for_silence(
+        &self,
+        mut last: Header,
+        mut end: u64,
+        is_other_source: bool,
+    ) -> anyhow::Result<Option<u64>> {
+        let (mut heard, mut is_told) = (clock::now(), false);
+        loop {
+            let interval = Duration::from_millis(last.interval_ms);
+            match index::read(&self.folder, end + 1).await? {
+                Ok(next) if next.header.chain == last.chain => {
+                    (last, end, heard) = (next.header, end + 1, clock::now());
+                }
+                Err(Fault::Missing) if heard.elapsed() > interval * 2 => return Ok(Some(end)),
+                Err(Fault::Missing) => {
+                    tokio::time::sleep(interval / 4).await;
+                    continue;
+                }
+                _ => return Ok(None),
+            }
+            if is_other_source {
+                let error = anyhow!("another archiver writes another store's revisions there");
+                self.metrics.report(Task::Segments, Some(&error));
+            } else {
+                self.metrics.succeed(&last);
+                if !std::mem::replace(&mut is_told, true) {
+                    tracing::info!("another archiver writes this archive; waiting until it stops");
+                }
+            }
+        }
+    }
+
+    /// Begins a chain with a snapshot.
+    async fn begin(
+        &self,
+        link: &Link,
+        head: Head,
+        index: &Index,
+        ended: Option<(&Header, Break)>,
+        memory: &mut Memory,
+    ) -> anyhow::Result<Option<(Draft, Revisions)>> {
+        if clock::now() < memory.next_snapshot {
+            tokio::time::sleep_until(memory.next_snapshot).await;
+            return Ok(None);
+        }
+        self.probe().await?;
+        // First, so that a compaction during the snapshot cannot take what follows it.
+        let revisions = link.revisions(head.revision, true).await?;
+        let started = clock::now();
+        let begun = async {
+            let asked = ended.as_ref().map_or(0, |it| it.0.revision);
+            let taken = snapshot::take(link, head, asked, &self.options.work_dir).await?;
+            let header = resume::first_header(head, index, ended, &taken);
+            let Header { sequence, timeline, chain, revision, auth, .. } = header;
+            let time_ms = taken.mark.answered_ms;
+            let name = Snapshot { sequence, time_ms, revision, timeline, chain, auth }.name();
+            self.folder.upload(&name, taken.packed).await?;
+            anyhow::Ok(header)
+        };
+        let header = begun.await;
+        memory.next_snapshot = clock::now() + memory.snapshots.failed().max(started.elapsed());
+        let header = header?;
+        let Header { timeline, revision, reason, .. } = &header;
+        if reason.is_empty() {
+            tracing::info!(timeline, revision, "the archive begins with a snapshot");
+        } else {
+            self.metrics.last_gap.set((clock::wall_ms() / 1_000).cast_signed());
+            tracing::warn!(timeline, revision, reason, "the archive begins again with a snapshot");
+        }
+        Ok(Some((Draft::new(header), revisions)))
+    }
+}

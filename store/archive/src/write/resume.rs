@@ -1,0 +1,167 @@
+//! Decides whether a source continues the archive's last chain. One that was restored can have the
+//! same cluster id and a higher revision.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use kijabi_base::rng;
+use kijabi_source::{Batch, Head, Link, Revisions, revision_of};
+
+use crate::format::{Header, Mark, Segment, fingerprint_of};
+use crate::index::Index;
+use crate::snapshot::Taken;
+
+/// For each 1,000 revisions that etcd sends to a watcher, it reads all the remaining ones, and its
+/// writes wait meanwhile. Beyond this many, a gap does less harm.
+const ETCD_BACKLOG_MAX: i64 = 250_000;
+/// A smaller step back only costs the marks until the clock has caught up.
+const CLOCK_STEP_MS_MAX: u64 = 5_000;
+const REPEAT_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Why a chain cannot go on.
+#[derive(Clone, Debug)]
+pub(super) enum Break {
+    /// The history may be the same, but a part of it cannot be had.
+    Gap(String),
+    /// The source has another history, so a new timeline begins.
+    Restored(String),
+}
+
+/// A watch from the chain's last revision, and what was read from it.
+type Resumed = Result<(Revisions, Option<Batch>), Break>;
+
+/// What a linearizable read of the source tells against the chain.
+pub(super) fn contradiction(last: &Header, head: &Head) -> Option<Break> {
+    let restored =
+        |why: String| Some(Break::Restored(format!("the source was restored or replaced: {why}")));
+    if head.cluster_id != last.cluster_id {
+        restored(format!("its cluster id is {:x}, and was {:x}", head.cluster_id, last.cluster_id))
+    } else if head.revision < last.until.revision {
+        restored(format!("its revision is {}, and was {}", head.revision, last.until.revision))
+    } else if let Some(index) = head.raft_index.filter(|it| *it < last.raft_index) {
+        restored(format!("its Raft index is {index}, and was {}", last.raft_index))
+    } else if head.time_ms + CLOCK_STEP_MS_MAX < last.until.asked_ms {
+        Some(Break::Gap("the archiver's clock went back".into()))
+    } else {
+        None
+    }
+}
+
+/// `noted` is what an earlier watch of this chain has found.
+pub(super) async fn check(
+    link: &Link,
+    head: Head,
+    index: &Index,
+    last: &Header,
+    noted: Option<Break>,
+) -> anyhow::Result<Resumed> {
+    let (revision, gap) = (last.revision, |why: String| Ok(Err(Break::Gap(why))));
+    // No read is older than these events.
+    let known = Header { until: Mark { revision, ..last.until }, ..last.clone() };
+    if let Some(found) = contradiction(&known, &head) {
+        return Ok(Err(found));
+    }
+    let compacted = link.compacted_above(revision - 1).await?.unwrap_or(0);
+    if compacted > revision {
+        return gap(format!("the source has compacted revision {}", revision + 1));
+    }
+    if let Some(found) = noted {
+        return Ok(Err(found));
+    }
+    if head.revision - revision > ETCD_BACKLOG_MAX && link.record().await?.is_none() {
+        return gap(format!("{} revisions are too many to ask of etcd", head.revision - revision));
+    }
+    // At the last revision, not after it: its repetition shows that the history is the same. Also,
+    // etcd before 3.6 drops the deletions of the compacted revision (etcd#18089).
+    let (mut revisions, mut first) = (link.revisions(revision, true).await?, None);
+    if last.first_row != 0 && compacted < revision {
+        let batch = tokio::time::timeout(REPEAT_TIMEOUT, revisions.next()).await;
+        let batch = batch.context("the source's watch is silent")??;
+        let repeated = batch.events.first().filter(|it| revision_of(it) == revision);
+        if repeated.map(fingerprint_of) != Some(last.first_row) {
+            let is_compacted = link.compacted_above(revision - 1).await?.is_some();
+            ensure!(!is_compacted, "the source has just compacted revision {revision}");
+            let why = format!("the source was restored: its revision {revision} is another one");
+            return Ok(Err(Break::Restored(why)));
+        }
+        first = Some(batch);
+    }
+    if last.sequence < index.end() {
+        return gap(format!("{} is damaged", Segment::name(index.end())));
+    }
+    Ok(Ok((revisions, first)))
+}
+
+/// The header of a new chain's first segment.
+pub(super) fn first_header(
+    head: Head,
+    index: &Index,
+    ended: Option<(&Header, Break)>,
+    taken: &Taken,
+) -> Header {
+    let (facts, known) = (&taken.facts, || index.snapshots.keys());
+    let sequence = known().map(|it| it.sequence).fold(index.end() + 1, u64::max);
+    let (timeline, horizon, reason) = match ended {
+        Some((last, Break::Restored(why))) => (last.timeline + 1, last.horizon, why),
+        Some((last, Break::Gap(why))) => {
+            let rows = [facts.asked_row, last.first_row];
+            if facts.raised > last.revision || (!rows.contains(&0) && rows[0] != rows[1]) {
+                (last.timeline + 1, last.horizon, "the source was restored".to_owned())
+            } else {
+                (last.timeline, last.horizon, why)
+            }
+        }
+        None if index.segments.is_empty() => (1, sequence, String::new()),
+        None => {
+            let timeline = known().map(|it| it.timeline).max().unwrap_or(0) + 1;
+            let horizon = known().map(|it| it.sequence).fold(sequence, u64::min);
+            (timeline, horizon, "the last segments are damaged".to_owned())
+        }
+    };
+    Header {
+        sequence,
+        chain: rng::positive_i64().unsigned_abs(),
+        timeline,
+        reason,
+        horizon,
+        after: facts.revision,
+        revision: facts.revision,
+        first_row: facts.first_row,
+        marks: vec![taken.mark],
+        until: taken.mark,
+        cluster_id: head.cluster_id,
+        raft_index: head.raft_index.unwrap_or(0),
+        compacted: facts.compacted,
+        auth: taken.auth,
+        ..Header::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_source_or_a_clock_that_went_back_ends_the_chain() {
+        let until = Mark { asked_ms: 100_000, answered_ms: 100_001, revision: 9 };
+        let last = Header { cluster_id: 1, raft_index: 50, until, ..Header::default() };
+        let same = Head {
+            cluster_id: 1,
+            revision: 9,
+            raft_term: 2,
+            raft_index: Some(50),
+            time_ms: 96_000,
+        };
+        for (head, is_restored) in [
+            (same, None),
+            (Head { raft_index: None, ..same }, None),
+            (Head { time_ms: 94_000, ..same }, Some(false)),
+            (Head { cluster_id: 2, ..same }, Some(true)),
+            (Head { revision: 8, ..same }, Some(true)),
+            (Head { revision: 20, raft_index: Some(49), ..same }, Some(true)),
+        ] {
+            let found = contradiction(&last, &head).map(|it| matches!(it, Break::Restored(_)));
+            assert_eq!(found, is_restored, "{head:?}");
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! `kijabi backup status`, `restore` and `deletions` for an archive.
+
+use std::os::fd::AsRawFd as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kijabi_archive::{Deletion, Restored, Span, time};
+use kijabi_bucket::{Folder, Location, SCHEME};
+use kijabi_server::backup::{HashCheck, SnapshotFile};
+use serde_json::{Value, json};
+
+use super::flags::{self, Format};
+use super::print;
+use crate::kv::cell;
+use crate::output::say;
+use crate::runtime;
+
+/// For what comes from a bucket. `/tmp` may be in memory.
+pub(super) fn work_dir() -> PathBuf {
+    let usual = Some(PathBuf::from("/var/tmp"))
+        .filter(|it| it.is_dir() && std::env::var_os("TMPDIR").is_none());
+    usual.unwrap_or_else(std::env::temp_dir)
+}
+
+/// Runs `work` with an archive. A signal ends it with an error.
+fn with<T>(
+    location: &Location,
+    work: impl AsyncFnOnce(&Folder) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let mut result = None;
+    runtime::run(|stop| async {
+        let (folder, stop) = (Folder::open(location, &kijabi_bucket::variables())?, stop);
+        tokio::select! {
+            done = work(&folder) => result = Some(done?),
+            () = stop.wait() => {}
+        }
+        Ok(())
+    })?;
+    result.context("interrupted")
+}
+
+/// The archive that an argument names, if it is a bucket's key or a directory with an archive's files.
+pub(super) fn location(argument: &Path) -> anyhow::Result<Option<Location>> {
+    if let Some(object) = argument.to_str().filter(|it| it.starts_with(SCHEME)) {
+        return object.parse().map(Some).map_err(anyhow::Error::msg);
+    }
+    let names =
+        std::fs::read_dir(argument).into_iter().flatten().flatten().map(|it| it.file_name());
+    let mut names = names.filter_map(|it| it.into_string().ok());
+    Ok(names.any(|it| kijabi_archive::is_own(&it)).then(|| Location::File(argument.to_owned())))
+}
+
+pub(super) fn status(location: &Location, format: Format) -> anyhow::Result<()> {
+    let report = with(location, async |it| kijabi_archive::verify(it, &work_dir()).await)?;
+    let row = |Span { timeline, from, to }: &Span| {
+        let revisions = [from, to].map(|it| it.revision.to_string());
+        [[timeline.to_string()].as_slice(), &revisions, &[time(from.time_ms), time(to.time_ms)]]
+            .concat()
+    };
+    let rows: Vec<_> = report.spans.iter().map(row).collect();
+    let heads = ["TIMELINE", "FROM REVISION", "TO REVISION", "FROM", "TO"];
+    if format == Format::Simple {
+        for row in &rows {
+            say(format_args!(
+                "timeline {}: revisions {} to {}, from {} to {}",
+                row[0], row[1], row[2], row[3], row[4]
+            ));
+        }
+    } else {
+        print::print(&heads, &rows, &serde_json::to_value(&report)?, format)?;
+    }
+    if format != Format::Json {
+        report.gaps.iter().for_each(|it| say(format_args!("gap: {it}")));
+        report.faults.iter().for_each(|it| say(format_args!("fault: {it}")));
+        let (snapshots, segments, size) =
+            (report.snapshots, report.segments, print::size(report.bytes));
+        say(format_args!("checked {snapshots} snapshots and {segments} segments, {size}"));
+    }
+    ensure!(report.faults.is_empty(), "the archive is damaged: {}", report.faults[0]);
+    Ok(())
+}
+
+/// Runs `kijabi backup deletions`.
+pub fn deletions(args: &flags::Deletions) -> anyhow::Result<()> {
+    let ((key, end), format) = (args.keys.range(), args.output.write_out);
+    let result = with(&args.archive, async |it| kijabi_archive::deletions(it, &key, &end).await)?;
+    let (mut rows, mut objects) = (Vec::new(), Vec::new());
+    for Deletion { timeline, revision, between_ms: (from, to), keys, first_key } in &result.found {
+        let (from, to, first) = (time(*from), time(*to), cell(first_key));
+        if format == Format::Simple {
+            let more = if *keys > 1 { format!(" and {} more", keys - 1) } else { String::new() };
+            say(format_args!(
+                "revision {revision} of timeline {timeline}, between {from} and {to}: {first}{more}"
+            ));
+        }
+        objects.push(json!({
+            "timeline": timeline, "revision": revision, "after": from, "before": to, "keys": keys,
+            "first_key": STANDARD.encode(first_key),
+        }));
+        rows.push(vec![
+            timeline.to_string(),
+            revision.to_string(),
+            from,
+            to,
+            keys.to_string(),
+            first,
+        ]);
+    }
+    if format != Format::Simple {
+        let json = json!({"deletions": Value::Array(objects), "gaps": result.gaps, "faults": result.faults});
+        print::print(
+            &["TIMELINE", "REVISION", "AFTER", "BEFORE", "KEYS", "FIRST KEY"],
+            &rows,
+            &json,
+            format,
+        )?;
+    }
+    result.gaps.iter().for_each(|it| eprintln!("not searched: what was lost {it}"));
+    match result.found.last() {
+        Some(Deletion { revision, timeline, .. }) => {
+            eprintln!(
+                "to restore the moment before the last one: --timeline {timeline} --to-revision {}",
+                revision - 1
+            );
+        }
+        None => eprintln!("the archive has no deletion of these keys"),
+    }
+    ensure!(result.faults.is_empty(), "not all was searched: {}", result.faults.join("; "));
+    Ok(())
+}
+
+/// Which moment it is, and how exactly that is known, in lines for the operator.
+pub fn describe(restored: &Restored) -> Vec<String> {
+    let Restored { timeline, revision, since_ms, until_ms, warnings, .. } = restored;
+    let until = time(*until_ms);
+    let exactness = match since_ms.map(time) {
+        Some(since) if since == until => format!("exactly the store at {until}"),
+        Some(since) => {
+            format!("every write acknowledged before {since}, and none begun after {until}")
+        }
+        None => format!("no write begun after {until}"),
+    };
+    let moment = format!("revision {revision} of timeline {timeline}: {exactness}");
+    [moment].into_iter().chain(warnings.iter().map(|it| format!("WARNING: {it}"))).collect()
+}
+
+/// `make_member` restores a snapshot file.
+pub(super) fn restore(
+    location: &Location,
+    args: &flags::Restore,
+    make_member: fn(&flags::Restore, &Path) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    ensure!(
+        !args.target.skip_hash_check,
+        "--skip-hash-check is not for an archive: no damage is skipped there"
+    );
+    let member =
+        args.target.member(args.bump_revision.unwrap_or(flags::BUMP), args.mark_compacted)?;
+    let result = std::path::absolute(args.snapshot.as_ref().unwrap_or(&member.data_dir))?;
+    let near = result.ancestors().find(|it| it.is_dir()).context("no directory")?;
+    let write = |file: &std::fs::File, keeps_history| {
+        let (request, file) = (args.moment.request(keeps_history), file.try_clone()?);
+        let restored =
+            with(location, async |it| kijabi_archive::restore(it, request, near, file).await)?;
+        eprintln!("{}", describe(&restored).join("\n"));
+        anyhow::Ok(())
+    };
+    let cannot_write = || format!("cannot write in {}", near.display());
+    if args.snapshot.is_none() {
+        let file = tempfile::tempfile_in(near).with_context(cannot_write)?;
+        write(&file, !member.mark_compacted)?;
+        return make_member(args, format!("/proc/self/fd/{}", file.as_raw_fd()).as_ref());
+    }
+    if result.symlink_metadata().is_ok() || result.parent() != Some(near) {
+        bail!("--snapshot: {} is no new file in an existing directory", result.display());
+    }
+    let file = tempfile::NamedTempFile::new_in(near).with_context(cannot_write)?;
+    write(file.as_file(), true)?;
+    let status = SnapshotFile::open(file.path(), HashCheck::Required)?.status()?;
+    file.as_file().sync_all().with_context(cannot_write)?;
+    file.persist_noclobber(&result).with_context(cannot_write)?;
+    std::fs::File::open(near)?.sync_all()?;
+    print::status(&status, args.output.write_out)
+}

@@ -1,0 +1,69 @@
+//! Counts the writes that a watch shows, for a store without counters.
+
+use anyhow::{bail, ensure};
+use futures::{StreamExt as _, stream};
+use kijabi_common::clock;
+use kijabi_proto::etcdserverpb::watch_client::WatchClient;
+use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
+use kijabi_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use kijabi_proto::usage::Counts;
+use kijabi_server::usage::{Busiest, Sum as _};
+use tonic::Streaming;
+
+use super::Sample;
+use crate::kv::connect::{check_root, plain};
+use crate::kv::flags::{Kv, Top};
+
+const ROWS_MAX: usize = 16_384;
+const NOTE: &str = "This store has no counters, so this is only what a watch can tell: the keys that were put or \
+    deleted, and their bytes. Clients, reads, refusals and watches are not shown.";
+
+#[derive(Default)]
+pub(super) struct Writes(Option<Streaming<WatchResponse>>);
+
+impl Writes {
+    pub(super) async fn sample(&mut self, kv: &Kv, flags: &Top) -> anyhow::Result<Sample> {
+        let responses = match &mut self.0 {
+            Some(responses) => responses,
+            None => self.0.insert(open(kv, flags).await?),
+        };
+        let (grouping, mut groups, started) =
+            (flags.groups.grouping(), Busiest::new(ROWS_MAX), clock::now());
+        let mut sample = Sample { notes: vec![NOTE.to_owned()], ..Sample::default() };
+        while started.elapsed() < flags.interval
+            && let Ok(response) =
+                tokio::time::timeout_at(started + flags.interval, responses.message()).await
+        {
+            let Some(response) = response.map_err(plain)? else {
+                bail!("the member has ended the watch")
+            };
+            ensure!(!response.canceled, "the watch was canceled: {}", response.cancel_reason);
+            for pair in response.events.iter().filter_map(|it| it.kv.as_ref()) {
+                let received_bytes = (pair.key.len() + pair.value.len()) as u64;
+                let counts = Counts { calls: 1, writes: 1, received_bytes, ..Counts::default() };
+                groups.update(grouping.group(&pair.key).unwrap_or_default(), |row: &mut Counts| {
+                    row.add(&counts);
+                });
+                sample.total.add(&counts);
+            }
+        }
+        Ok(Sample {
+            seconds: started.elapsed().as_secs_f64(),
+            groups: super::rows(groups),
+            ..sample
+        })
+    }
+}
+
+async fn open(kv: &Kv, flags: &Top) -> anyhow::Result<Streaming<WatchResponse>> {
+    let (member, (key, range_end)) =
+        (check_root(kv.target.any().await?).await?, flags.groups.range());
+    let create =
+        RequestUnion::CreateRequest(WatchCreateRequest { key, range_end, ..Default::default() });
+    let mut request = member.request(
+        stream::iter([WatchRequest { request_union: Some(create) }]).chain(stream::pending()),
+    );
+    request.metadata_mut().insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
+    let mut client = WatchClient::new(member.channel()).max_decoding_message_size(usize::MAX);
+    kv.target.call(client.watch(request)).await
+}

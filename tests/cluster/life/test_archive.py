@@ -1,0 +1,84 @@
+"""A cluster with `--archive-dir` returns to any moment, on a new machine or in place."""
+
+import base64
+import json
+from datetime import UTC, datetime
+
+import pytest
+
+from harness import eventually
+from harness.api import Api
+from harness.lab import run
+from harness.objects import named
+from life import long
+from life.test_settings import grow
+from life.verdicts import complains
+
+pytestmark = pytest.mark.timeout(1500)
+
+
+def now():
+    return datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def archived(place):
+    """Waits until the archive has this moment, and returns its time."""
+    time = now()
+    status = ("kijabi", "backup", "status", place, "-wjson")
+    eventually(lambda: json.loads(run(*status))["spans"][-1]["to"]["time"] > time, pause=2)
+    return time
+
+
+def write(api, name):
+    data = {"word": base64.b64encode(name.encode()).decode()}
+    eventually(lambda: api.secrets.create(named(name, data=data)))
+
+
+def words(machine):
+    secrets = eventually(lambda: Api(machine.file("admin.conf")).within("default").secrets.list())
+    return sorted(base64.b64decode(it["data"]["word"]).decode() for it in secrets)
+
+
+@pytest.mark.parametrize("masters", [1, pytest.param(3, marks=long)])
+def test_all_masters_are_lost_after_a_rotation_of_the_encryption_key(cluster, masters):
+    place = cluster.lan.directory / "archive"
+    first = cluster.found(f"--secrets-encryption --archive-dir={place}")
+    cluster.load.stop()
+    grow(cluster, masters)
+    write(cluster.client(), "early")
+    before = archived(place)
+    first.run("kijabi secrets-encrypt rotate-keys")
+    write(cluster.client(), "late")
+    archived(place)
+    assert len(json.loads(run("kijabi", "backup", "status", place, "-wjson"))["spans"]) == 1
+    for master in cluster.masters:
+        master.power_off()
+
+    heir = cluster.new_machine()
+    said = heir.run(heir.setup_command(f"kijabi init --from-backup {place}"))
+    assert words(heir) == ["early", "late"] and f"{place} is not resumed" in said, said
+    heir.run(f"kijabi recover --force --from-backup {place} --to {before}")
+    assert words(heir) == ["early"]
+
+
+@long
+def test_it_is_one_setting_and_its_failure_shows_in_the_status(cluster, master):
+    place = cluster.lan.directory / "archive"
+    assert "need --from-backup" in master.attempt(f"kijabi recover --force --to {now()}")[1]
+    master.run(f"kijabi settings set --archive-dir {place} --archive-keep 100h")
+    assert "unchanged" in master.run(f"kijabi settings set --archive-dir {place}")
+    write(cluster.client(), "kept")
+    before = archived(place)
+    write(cluster.client(), "mistake")
+    archived(place)
+    master.run(f"kijabi backup drill {place} --to {before}")
+    master.run(f"kijabi recover --force --from-backup {place} --to {before}")
+    assert words(master) == ["kept"]
+    archived(place)
+    assert "timeline 2" in master.run(f"kijabi backup status {place}")
+
+    place.rename(place.with_name("moved"))
+    place.write_text("no directory")
+    complains(cluster, master, "the archive fails")
+    master.run("kijabi settings unset archive-dir")
+    eventually(lambda: master.run("kijabi status"), pause=1)

@@ -1,0 +1,405 @@
+"""`kijabi backup archive` beside etcd and Kijabi. What the source served is the right answer."""
+
+import contextlib
+import json
+import os
+import random
+import shutil
+import signal
+import subprocess
+
+import pytest
+import requests
+
+from harness import eventually
+from harness.bucket import bucket
+from harness.lab import run
+from harness.members import ETCD, KIJABI, Member, attempt, cluster, kill, start
+from harness.own_lab import third_party
+from harness.ports import free_port
+from store.archives import (
+    EVERYTHING,
+    Archiver,
+    dump,
+    encoded,
+    now,
+    put,
+    refusal,
+    restore,
+    restored,
+    spans,
+    status,
+)
+
+pytestmark = pytest.mark.timeout(900)
+both = pytest.mark.parametrize("source", [KIJABI, ETCD], ids=["kijabi", "etcd"], indirect=True)
+
+
+@pytest.fixture
+def source(servers, request):
+    [member] = cluster(servers, 1)
+    member.program = getattr(request, "param", KIJABI)
+    start(member.program, member)
+    return member
+
+
+@pytest.fixture
+def place(servers):
+    return servers.directory / "archive"
+
+
+def snapshots(place):
+    return sorted(place.glob("*.snapshot.lz4"))
+
+
+def change(source, rng):
+    def key():
+        return encoded(f"/{rng.choice('abc')}/{rng.randrange(20)}")
+
+    def operation():
+        if rng.random() < 0.7:
+            return {"request_put": {"key": key(), "value": encoded(rng.randbytes(rng.choice([0, 9, 3000])))}}
+        return {"request_delete_range": {"key": key()}}
+
+    kind = rng.random()
+    if kind < 0.15:
+        lease = source.call("lease/grant", TTL=rng.choice([2, 600]))["ID"]
+        source.call("kv/put", key=key(), lease=lease)
+    elif kind < 0.2:
+        source.call("kv/deleterange", key=encoded("/a/"), range_end=encoded("/a0"))
+    else:
+        by_key = {
+            next(iter(it.values()))["key"]: it for it in (operation() for _ in range(rng.randint(1, 6)))
+        }
+        source.call("kv/txn", success=list(by_key.values()))
+
+
+@both
+@pytest.mark.parametrize("count", [8, pytest.param(100, marks=pytest.mark.long)])
+def test_random_moments_equal_what_the_source_served(servers, source, place, count):
+    print("seed", seed := random.randrange(1 << 30))
+    rng, archiver, moments = random.Random(seed), Archiver(source, place), []
+    archiver.reaches(1)
+    for number in range(max(count, 40)):
+        for _ in range(rng.randint(1, 12)):
+            change(source, rng)
+        moments.append(dump(source))
+        if number % 7 == 3:
+            archiver.kill()
+            change(source, rng)
+            archiver.start()
+        elif number % 5 == 0:
+            archiver.reaches(moments[-1][0])
+            with contextlib.suppress(AssertionError):
+                source.call("kv/compaction", revision=moments[-1][0] - rng.randint(0, 3))
+    archiver.reaches(moments[-1][0])
+    archiver.stop()
+    [(_, first, _)] = spans(place)
+    assert first == 1 and len(snapshots(place)) == 1, "it has resumed without a snapshot"
+    for revision, records in rng.sample(moments, count):
+        member = restore(servers, place, f"--to-revision={revision}")
+        # A short lease may expire meanwhile.
+        assert member.call("kv/range", revision=revision, **EVERYTHING).get("kvs", []) == records, revision
+        assert records or dump(member)[0] == revision
+        kill(member)
+        shutil.rmtree(member.directory)
+
+
+@both
+def test_a_mistaken_deletion_is_found_and_etcd_restores_the_moment_before(servers, source, place):
+    archiver = Archiver(source, place)
+    archiver.reaches(1)
+    lease = source.call("lease/grant", TTL=900)["ID"]
+    for key in (b"/app/\x1b[2J\n", b"/app/b", b"/other"):
+        put(source, key, "secret", lease=lease)
+    before = dump(source)
+    archiver.reaches(before[0])
+    time = now()
+    eventually(lambda: status(place)["spans"][0]["to"]["time"] > time)
+    run("kijabi", "kv", "del", "/app/", "--prefix", f"--endpoints={source.url}")
+    archiver.stop()
+
+    code, said = attempt("kijabi", "backup", "deletions", place, "/app/", "--prefix")
+    assert code == 0 and r"/app/\u001b[2J\n and 1 more" in said and f"--to-revision {before[0]}" in said, said
+    [found] = json.loads(run("kijabi", "backup", "deletions", place, "/app/b", "-wjson"))["deletions"]
+    assert (found["revision"], found["keys"]) == (before[0] + 1, 1) and found["after"] < found["before"]
+    assert restored(servers, place, f"--to={time}") == before
+    assert restored(servers, place) == dump(source)
+
+    file, heir = servers.directory / "moment.db", Member(servers, "heir")
+    run("kijabi", "backup", "restore", place, f"--to-revision={before[0]}", f"--snapshot={file}")
+    assert "no new file" in attempt("kijabi", "backup", "restore", place, f"--snapshot={file}")[1]
+    run("etcdctl", "snapshot", "restore", file, *heir.identity())
+    start(("etcd",), heir)
+    assert dump(heir) == before and heir.call("lease/timetolive", ID=lease)["grantedTTL"] == "900"
+
+    for flag, why in {
+        "--to=2001-01-01T00:00:00Z": "It has: timeline 1 from revision 1",
+        "--to=2999-01-01T00:00:00Z": "does not have",
+        "--to=2001-01-01": "give a time",
+        "--to-revision=99": "does not have revision 99",
+        "--timeline=2": "in timeline 2",
+    }.items():
+        assert why in refusal(servers, place, flag)
+    assert "need an archive" in refusal(servers, file, "--to-revision=1")
+
+
+def test_by_default_a_restore_raises_the_revision(servers, source, place):
+    archiver, member = Archiver(source, place), Member(servers, "heir")
+    archiver.reaches(1)
+    put(source, "a", "old")
+    archiver.reaches(put(source, "a", "new"))
+    run("kijabi", "backup", "restore", place, *member.identity())
+    start(KIJABI, member)
+    assert dump(member)[0] > 10**9 and dump(member)[1] == dump(source)[1]
+
+
+@both
+def test_a_revision_larger_than_a_segment_stays_whole(servers, source, place):
+    archiver = Archiver(source, place)
+    archiver.reaches(1)
+    for number in range(12):
+        revision = put(source, f"/big/{number}".ljust(1_000_000, "k"))
+    source.call("kv/deleterange", key=encoded("/big/"), range_end=encoded("/big0"))
+    last = put(source, "after")
+    archiver.reaches(last)
+    assert len(restored(servers, place, f"--to-revision={revision}")[1]) == 12
+    assert restored(servers, place, f"--to-revision={revision + 1}") == (revision + 1, [])
+    assert restored(servers, place) == dump(source)
+
+
+@pytest.mark.parametrize("harm", ["remove", "flip", "cut"])
+def test_a_bad_segment_is_named_and_never_skipped(servers, source, place, harm):
+    archiver = Archiver(source, place)
+    archiver.reaches(1)
+    archiver.reaches(put(source, "a"))
+    whole = dump(source)
+    archiver.stop()
+    bad = place / f"{len(list(place.glob('*.segment'))) + 1:012}.segment"
+    archiver.start()
+    eventually(bad.exists)
+    archiver.reaches(put(source, "b"))
+    archiver.reaches(put(source, "c"))
+    archiver.stop()
+    content = bad.read_bytes()
+    bad.unlink()
+    if harm != "remove":
+        bad.write_bytes(content[:-1] + (bytes([content[-1] ^ 1]) if harm == "flip" else b""))
+
+    for said in (
+        refusal(servers, place),
+        refusal(servers, place, "--to-revision=4"),
+        *status(place, 1)["faults"],
+    ):
+        assert bad.name in said and "whole is revision 2" in said, said
+    assert spans(place, 1) == [(1, 1, 2)] and restored(servers, place, "--to-revision=2") == whole
+    assert attempt("kijabi", "backup", "deletions", place, "a")[0] == 1
+    if harm == "remove":
+        archiver.start()
+        eventually(lambda: len(snapshots(place)) == 2, "a snapshot after the hole")
+        assert restored(servers, place) == dump(source)
+
+
+def test_a_damaged_end_or_snapshot_is_got_round(servers, source, place):
+    archiver = Archiver(source, place)
+    archiver.reaches(1)
+    archiver.reaches(put(source, "a"))
+    archiver.stop()
+    max(place.glob("*.segment")).write_bytes(b"")
+    assert "is damaged" in refusal(servers, place)
+    archiver.start()
+    archiver.says("begins again")
+    archiver.reaches(put(source, "b"))
+    archiver.stop()
+    assert restored(servers, place) == dump(source)
+    last = snapshots(place)[-1]
+    last.write_bytes(last.read_bytes()[:-40])
+    assert last.name in refusal(servers, place) and last.name in str(status(place, 1)["faults"])
+
+
+@both
+def test_a_compaction_past_a_stopped_archiver_is_a_gap(servers, source, place):
+    archiver = Archiver(source, place)
+    archiver.reaches(1)
+    archiver.reaches(put(source, "a"))
+    archiver.stop()
+    revisions = [put(source, key) for key in "bcd"]
+    source.call("kv/compaction", revision=revisions[-1])
+    archiver.start()
+    archiver.reaches(5)
+    assert spans(place) == [(1, 1, 2), (1, 5, 5)] and "compacted" in status(place)["gaps"][0]
+    assert archiver.metric("last_gap_timestamp_seconds") > 0
+    assert "does not have revision 3" in refusal(servers, place, "--to-revision=3")
+    assert restored(servers, place) == dump(source)
+
+
+def test_a_time_at_which_the_archiver_was_off_is_refused(servers, source, place):
+    archiver = Archiver(source, place)
+    archiver.reaches(1)
+    archiver.stop()
+    stopped = status(place)["spans"][0]["to"]["time"]
+    put(source, "a")
+    later = run("date", "-u", "-d", f"{stopped} + 6 seconds", "+%FT%T.%3NZ").strip()
+    eventually(lambda: run("date", "-u", "+%FT%T.%3NZ") > later, pause=1)
+    archiver.start()
+    eventually(lambda: status(place)["spans"][0]["to"]["time"] > later)
+    assert "cannot be resolved" in refusal(servers, place, f"--to={later}")
+    assert "revisions 2 to 2 are there, but have no times" in status(place)["gaps"][0]
+
+
+@both
+def test_a_restored_source_begins_a_timeline_even_if_it_has_gone_further(servers, source, place):
+    archiver, file = Archiver(source, place), servers.directory / "early.db"
+    archiver.reaches(1)
+    put(source, "a")
+    run("kijabi", "backup", "save", file, f"--endpoints={source.url}")
+    archiver.reaches(put(source, "lost"))
+    old = dump(source)
+    archiver.stop()
+    kill(source)
+    shutil.rmtree(source.directory)
+    tool = (
+        ("kijabi", "backup", "restore", "--bump-revision=0")
+        if source.program == KIJABI
+        else ("etcdctl", "snapshot", "restore")
+    )
+    run(*tool, file, *source.identity())
+    start(source.program, source)
+    for number in range(60):
+        last = put(source, f"new{number}")
+    archiver.start()
+    archiver.reaches(last)
+    assert spans(place) == [(1, 1, 3), (2, last, last)]
+    assert restored(servers, place) == dump(source) and restored(servers, place, "--timeline=1") == old
+
+
+def test_two_archivers_do_no_harm_and_one_takes_over(servers, source, place):
+    pair, stranger = [Archiver(source, place) for _ in range(2)], Member(servers, "stranger")
+    for number in range(10):
+        revision = put(source, f"k{number}")
+        for archiver in pair:
+            archiver.reaches(revision)
+    start(KIJABI, stranger)
+    intruder = Archiver(stranger, place)
+    intruder.says("another store")
+    intruder.kill()
+    for archiver in pair:
+        archiver.kill()
+        archiver.start()
+        for it in pair:
+            it.reaches(put(source, "more"))
+    pair[0].kill()
+    pair[1].reaches(last := put(source, "last"))
+    assert status(place)["faults"] == [] and restored(servers, place) == dump(source)
+    # A stall of the writer would have let the intruder begin a timeline.
+    assert spans(place)[-1][2] == last
+
+
+def test_the_window_moves_and_other_files_stay(servers, source, place):
+    place.mkdir()
+    others = [place / it for it in ("notes.txt", "1.segment", "cluster-20200101T000000Z.tar")]
+    for other in others:
+        other.write_text("mine")
+    archiver, seen = Archiver(source, place, "--keep=3s"), {}
+    archiver.reaches(1)
+
+    def has_moved():
+        seen[put(source, "k", str(len(seen)))] = dump(source)
+        return not (place / "000000000001.segment").exists()
+
+    eventually(has_moved, pause=0.2)
+    archiver.stop()
+    [span] = status(place)["spans"]
+    first, last = (float(run("date", "-d", span[it]["time"], "+%s.%N")) for it in ("from", "to"))
+    assert last - first >= 3 and all(it.read_text() == "mine" for it in others)
+    oldest = span["from"]["revision"]
+    assert restored(servers, place, f"--to-revision={oldest}") == seen[oldest]
+    assert "does not have" in refusal(servers, place, f"--to-revision={oldest - 1}")
+
+
+def test_users_need_a_snapshot_and_the_archiver_the_role_root(servers, source, place):
+    for words in ("user add root:pw", "user add ann:pw", "user grant-role root root"):
+        run("etcdctl", f"--endpoints={source.url}", *words.split())
+    archiver = Archiver(source, place, "--user=root:pw")
+    archiver.reaches(1)
+    run("etcdctl", f"--endpoints={source.url}", "auth", "enable")
+    eventually(lambda: len(snapshots(place)) == 2)
+    code, said = attempt("kijabi", "backup", "archive", place, f"--endpoints={source.url}", "--user=ann:pw")
+    assert code == 1 and "role root" in said, said
+    member = Member(servers, "heir")
+    run("kijabi", "backup", "restore", place, *member.identity())
+    member.start(KIJABI)
+    eventually(
+        lambda: run("kijabi", "kv", "put", "a", "b", f"--endpoints={member.url}", "--user=root:pw"), pause=0.5
+    )
+    assert "user name is empty" in attempt("kijabi", "kv", "get", "a", f"--endpoints={member.url}")[1]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to mount a small disk")
+def test_a_full_or_emptied_destination_costs_the_source_no_snapshot(servers, source, place):
+    place.mkdir()
+    run("mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", place)
+    servers.callback(subprocess.run, ["umount", "-l", place])
+    archiver = Archiver(source, place)
+    archiver.reaches(1)
+    while archiver.metric("failing") == 0:
+        attempt("dd", "if=/dev/zero", f"of={place}/ballast", "oflag=append", "conv=notrunc")
+    revision = put(source, "while it is full")
+    eventually(lambda: archiver.metric("lag_seconds") > 3)
+    (place / "ballast").unlink()
+    archiver.reaches(revision)
+    assert spans(place) == [(1, 1, revision)] and len(snapshots(place)) == 1
+    eventually(lambda: archiver.metric("failing") == 0)
+
+    archiver.process.send_signal(signal.SIGSTOP)
+    for file in place.iterdir():
+        file.unlink()
+    archiver.process.send_signal(signal.SIGCONT)
+    eventually(lambda: snapshots(place) and spans(place)[-1][1:] == (revision, revision))
+
+
+@contextlib.contextmanager
+def minio(servers, monkeypatch):
+    address, data = f"127.0.0.1:{free_port()}", servers.directory / "minio"
+    (data / "kijabi").mkdir(parents=True)
+    settings = [
+        "MINIO_ROOT_USER=user",
+        "MINIO_ROOT_PASSWORD=a-secret",
+        "MINIO_UPDATE=off",
+        "MINIO_BROWSER=off",
+    ]
+    servers.spawn(
+        "env", *settings, third_party("bin", "minio"), "server", "--quiet", "--address", address, data
+    )
+    with requests.Session() as session:
+        session.trust_env = False
+        eventually(lambda: session.get(f"http://{address}/minio/health/cluster").ok)
+    monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://{address}")
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "user")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "a-secret")
+    yield
+
+
+@pytest.mark.parametrize(
+    "server", ["without conditions", pytest.param("minio", marks=pytest.mark.third_party)]
+)
+def test_in_s3(servers, source, monkeypatch, server):
+    place = "s3://kijabi/one/two"
+    with minio(servers, monkeypatch) if server == "minio" else bucket("127.0.0.1"):
+        # Its snapshot takes several parts.
+        for number in range(10):
+            first = put(source, f"large{number}", random.randbytes(1_000_000))
+        archiver = Archiver(source, place)
+        archiver.reaches(first)
+        rival = Archiver(source, place)
+        rival.reaches(put(source, "a"))
+        middle = dump(source)
+        archiver.kill()
+        rival.reaches(last := put(source, "b"))
+        rival.stop()
+        assert spans(place) == [(1, first, last)]
+        assert restored(servers, place, f"--to-revision={middle[0]}") == middle
+        assert restored(servers, place) == dump(source)
+        monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "a-wrong-one")
+        code, said = attempt("kijabi", "backup", "archive", place, f"--endpoints={source.url}")
+        assert code == 1 and f"cannot list {place}" in said, said
