@@ -1,11 +1,15 @@
-"""The reference of flags is the program's help."""
+"""The references of flags and metrics agree with the program."""
 
 from harness.lab import run
-from tools import flag_reference
+from tools import flag_reference, metric_reference
 
 
 def test_the_flag_reference_is_current():
     assert flag_reference.PAGE.read_text() == flag_reference.render(), flag_reference.__doc__
+
+
+def test_the_metric_reference_is_current():
+    assert metric_reference.PAGE.read_text() == metric_reference.render(), metric_reference.__doc__
 
 
 def test_help_is_wrapped():
