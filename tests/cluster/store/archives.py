@@ -17,7 +17,7 @@ from harness.members import KIJABI, Member, attempt, kill, start
 from harness.ports import free_port
 from harness.servers import Servers
 
-EVERYTHING = {"key": "AA==", "range_end": "AA=="}
+EVERYTHING: dict[str, Any] = {"key": "AA==", "range_end": "AA=="}
 _numbers = itertools.count()
 
 

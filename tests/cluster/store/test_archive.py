@@ -304,7 +304,8 @@ def test_the_window_moves_and_other_files_stay(servers, source, place):
     archiver.reaches(1)
 
     def has_moved():
-        seen[put(source, "k", str(len(seen)))] = dump(source)
+        revision = put(source, "k", str(len(seen)))
+        seen[revision] = dump(source)
         return not (place / "000000000001.segment").exists()
 
     eventually(has_moved, pause=0.2)
