@@ -22,11 +22,16 @@ def now():
 
 
 def archived(place):
-    """Waits until the archive has this moment, and returns its time."""
+    """Waits until the archive has this moment."""
     time = now()
     status = ("kijabi", "backup", "status", place, "-wjson")
     eventually(lambda: json.loads(run(*status))["spans"][-1]["to"]["time"] > time, pause=2)
-    return time
+
+
+def after_the_writes(place):
+    """A time may lack the writes of the quarter second before it."""
+    archived(place)
+    return now()
 
 
 def write(api, name):
@@ -46,7 +51,7 @@ def test_all_masters_are_lost_after_a_rotation_of_the_encryption_key(cluster, ma
     cluster.load.stop()
     grow(cluster, masters)
     write(cluster.client(), "early")
-    before = archived(place)
+    before = after_the_writes(place)
     first.run("kijabi secrets-encrypt rotate-keys")
     write(cluster.client(), "late")
     archived(place)
@@ -68,7 +73,7 @@ def test_it_is_one_setting_and_its_failure_shows_in_the_status(cluster, master):
     master.run(f"kijabi settings set --archive-dir {place} --archive-keep 100h")
     assert "unchanged" in master.run(f"kijabi settings set --archive-dir {place}")
     write(cluster.client(), "kept")
-    before = archived(place)
+    before = after_the_writes(place)
     write(cluster.client(), "mistake")
     archived(place)
     master.run(f"kijabi backup drill {place} --to {before}")

@@ -139,7 +139,7 @@ def test_a_slow_body_is_no_failure_of_a_probe(solo):
     )
     eventually(
         lambda: any(
-            it["count"] > 3 and it["message"].startswith("Liveness probe errored")
+            it.get("count", 0) > 3 and it["message"].startswith("Liveness probe errored")
             for it in solo.events.list()
         )
     )
