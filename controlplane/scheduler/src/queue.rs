@@ -232,6 +232,13 @@ impl Queue {
         }
     }
 
+    /// Requeues a pod with backoff if it waits for an event.
+    pub(crate) fn stop_waiting(&mut self, uid: &str, now: Instant) {
+        if self.entries.get(uid).is_some_and(|it| matches!(it.place, SubQueue::Waiting(_))) {
+            self.back_off(uid, now);
+        }
+    }
+
     /// Requeues the pods that `event` may help, subject to their backoff.
     pub fn notice(&mut self, event: Event, now: Instant) {
         self.notice_if(event, now, |_, _| true);

@@ -239,6 +239,7 @@ impl Term {
     }
 
     /// Sets `PodScheduled=False` and the nominated node, unless the pod has both or is bound.
+    /// If that fails, the pod is tried again, since nothing else would repeat the write.
     async fn write_condition(
         &self,
         pod: &Pod,
@@ -276,9 +277,12 @@ impl Term {
             tracing::debug!(pod = %key, %error, "could not write why the pod waits");
             match api.get().await {
                 Ok(fresh) if fresh.metadata.uid == pod.metadata.uid => current = fresh,
-                _ => return,
+                _ => break,
             }
         }
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        self.shared.state.lock().queue.stop_waiting(uid, clock::now());
+        self.shared.wake.notify_one();
     }
 
     async fn bind(

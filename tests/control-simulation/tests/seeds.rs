@@ -33,3 +33,11 @@ fn a_seed_replays_to_the_same_trace() {
     let verdict = first.strip_prefix("seed 24: ").unwrap();
     assert!(again.ends_with(verdict), "{first} but {:?}", again.lines().nth_back(1));
 }
+
+#[test]
+fn late_caches_and_lost_requests_mislead_no_controller() {
+    // An eviction before its pod is seen, a pod's lost condition, a detach from a new Node.
+    for seed in ["71", "177", "215"] {
+        simulate(&[seed]);
+    }
+}

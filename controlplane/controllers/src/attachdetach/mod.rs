@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use self::plan::Use;
-use crate::consistency::{OwnWrites, Visibility};
+use crate::consistency::{OwnWrites, Visibility, barrier};
 use crate::error::{Error, code_of, ignore_not_found};
 use crate::pods::{claims_of, is_finished, node_of};
 use crate::worker::Reconcile;
@@ -129,6 +129,9 @@ impl Reconcile for AttachDetach {
         }
         let known = node.clone().or_else(|| self.deleted.lock().get(key).cloned());
         let detach = self.detachable(&key.name, known.as_deref(), &steps.detach);
+        if !detach.is_empty() {
+            self.confirm(&key.name, &uses).await?;
+        }
         if let Some(node) = &node {
             self.update_status(node, &uses, &attached, &detach, &unsettled).await?;
         } else if !detach.is_empty()
@@ -177,6 +180,14 @@ impl AttachDetach {
         let volume = attachment.spec.source.persistent_volume_name.clone().unwrap_or_default();
         self.writes.deleted(&Key::new("", volume), &name, &uid, answer.as_ref().err());
         ignore_not_found(answer)
+    }
+
+    /// Fails if a late watch had hidden a use. A Node that was created anew reports no mounts yet.
+    async fn confirm(&self, node: &str, known: &[Use]) -> Result<(), Error> {
+        barrier::wait(&self.client, &self.pods, "").await?;
+        let is_known =
+            |it: &Use| known.iter().any(|one| one.volume.metadata.name == it.volume.metadata.name);
+        if self.uses(node).iter().all(is_known) { Ok(()) } else { Err(Error::CacheBehind) }
     }
 
     /// The names of those `unused` attachments that can be deleted safely now.

@@ -1,6 +1,7 @@
 //! The disruption controller: maintains the status of PodDisruptionBudgets, which the API server
 //! consults for evictions.
 
+mod evictions;
 #[cfg(test)]
 mod extremes;
 mod plan;
@@ -19,6 +20,7 @@ use kijabi_client::{Key, WorkQueue};
 use kube::core::{Selector, SelectorExt as _};
 use parking_lot::RwLock;
 
+use self::evictions::Evictions;
 use self::reconcile::Budgets;
 use self::scale::Scales;
 use crate::{Context, limits, worker};
@@ -43,6 +45,7 @@ pub(crate) fn start(context: &Context) {
         writes: context.own_writes(),
         cache: caches.of::<PodDisruptionBudget>(),
         pods: caches.of::<PodView>(),
+        evictions: Evictions::default(),
         scales: Scales {
             client: context.client.clone(),
             controllers: caches.of::<ReplicationController>(),

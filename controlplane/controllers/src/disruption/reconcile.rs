@@ -10,6 +10,7 @@ use kijabi_client::time::now;
 use kijabi_client::{Cache, Key};
 use kube::api::{Api, PostParams};
 
+use super::evictions::Evictions;
 use super::plan::{failed, needs_scale, plan};
 use super::scale::Scales;
 use super::{selector_of, selects};
@@ -18,9 +19,12 @@ use crate::error::{Error, ignore_not_found};
 use crate::pods::candidates;
 use crate::worker::Reconcile;
 
+const LATE_CACHE_POLL: Duration = Duration::from_secs(1);
+
 pub(crate) struct Budgets {
     pub(crate) cache: Arc<Cache<PodDisruptionBudget>>,
     pub(crate) pods: Arc<Cache<PodView>>,
+    pub(crate) evictions: Evictions,
     pub(crate) scales: Scales,
     pub(crate) events: Recorder,
     pub(crate) writes: OwnWrites<PodDisruptionBudget>,
@@ -32,7 +36,11 @@ impl Reconcile for Budgets {
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         self.writes.require(key).await?;
-        let Some(budget) = self.cache.get(key) else { return Ok(None) };
+        let budget = self.cache.get(key);
+        let has_reached = |version, at| self.pods.has_reached(version, at);
+        let mut unseen = self.evictions.ahead(key, budget.as_deref(), has_reached);
+        unseen.retain(|name, _| self.pods.get(&Key::new(&key.namespace, name)).is_none());
+        let Some(budget) = budget else { return Ok(None) };
         let labels =
             budget.spec.as_ref().and_then(|it| it.selector.as_ref()?.match_labels.as_ref());
         let mut pods = candidates(&self.pods, &key.namespace, labels.into_iter().flatten());
@@ -56,7 +64,11 @@ impl Reconcile for Budgets {
                 }
             }
         }
-        let (status, again) = plan(&budget, &pods, scale, now());
+        let (mut status, mut again) = plan(&budget, &pods, scale, now());
+        if !unseen.is_empty() {
+            status.disrupted_pods.get_or_insert_default().extend(unseen);
+            again = Some(LATE_CACHE_POLL);
+        }
         self.write_status(&budget, status).await?;
         Ok(again)
     }
