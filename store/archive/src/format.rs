@@ -83,6 +83,9 @@ pub(crate) struct Header {
     /// The leases that its events name, unless a recent segment has them.
     #[prost(message, repeated, tag = "18")]
     pub(crate) leases: Vec<Lease>,
+    /// Those whose TTLs are still to be asked for. A later segment has the answers.
+    #[prost(int64, repeated, tag = "21")]
+    pub(crate) open_leases: Vec<i64>,
 
     /// What else a restore needs, such as a cluster's keys, and the last segment that has it.
     #[prost(bytes = "bytes", tag = "19")]

@@ -47,8 +47,9 @@ class Archiver:
 
     def start(self) -> None:
         self.url = f"http://127.0.0.1:{free_port()}"
-        command = ["kijabi", "backup", "archive", str(self.place), f"--endpoints={self.source.url}"]
-        flags = ["--max-lag=600ms", f"--listen-metrics-urls={self.url}", *self.flags]
+        command = ["kijabi", "backup", "archive", str(self.place), f"--listen-metrics-urls={self.url}"]
+        given = ("--max-lag=600ms", f"--endpoints={self.source.url}", *self.flags)
+        flags = {it.partition("=")[0]: it for it in given}.values()
         with self.log.open("a") as log:
             self.process = self.source.servers.spawn(*command, *flags, stderr=log)
 

@@ -274,15 +274,11 @@ def test_a_restored_source_begins_a_timeline_even_if_it_has_gone_further(servers
 
 
 def test_two_archivers_do_no_harm_and_one_takes_over(servers, source, place):
-    pair, stranger = [Archiver(source, place) for _ in range(2)], Member(servers, "stranger")
+    pair = [Archiver(source, place) for _ in range(2)]
     for number in range(10):
         revision = put(source, f"k{number}")
         for archiver in pair:
             archiver.reaches(revision)
-    start(KIJABI, stranger)
-    intruder = Archiver(stranger, place)
-    intruder.says("another store")
-    intruder.kill()
     for archiver in pair:
         archiver.kill()
         archiver.start()
@@ -291,8 +287,77 @@ def test_two_archivers_do_no_harm_and_one_takes_over(servers, source, place):
     pair[0].kill()
     pair[1].reaches(last := put(source, "last"))
     assert status(place)["faults"] == [] and restored(servers, place) == dump(source)
-    # A stall of the writer would have let the intruder begin a timeline.
-    assert spans(place)[-1][2] == last
+    assert [(timeline, end) for timeline, _, end in spans(place)][-1] == (1, last)
+
+
+def test_another_store_with_the_same_cluster_id_waits_and_begins_a_timeline(servers, source, place):
+    archiver, twin = Archiver(source, place, "--max-lag=10s"), Member(servers, "twin")
+    archiver.reaches(last := put(source, "/production"))
+    twin.name, twin.cluster = source.name, source.cluster
+    twin.start(KIJABI, f"--initial-advertise-peer-urls={source.peer}")
+    eventually(lambda: put(twin, "/staging"))
+    twin.call("kv/compaction", revision=[put(twin, "/staging") for _ in range(20)][-1])
+    ids = {it.call("kv/range", **EVERYTHING)["header"]["cluster_id"] for it in (source, twin)}
+    assert len(ids) == 1
+    intruder = Archiver(twin, place)
+    intruder.says("another store")
+    assert [it[::2] for it in spans(place)] == [(1, last)] and intruder.metric("failing") == 1
+    archiver.stop()
+    intruder.reaches(dump(twin)[0])
+    assert [it[0] for it in spans(place)] == [1, 2]
+    assert restored(servers, place, "--timeline=1") == dump(source)
+
+
+@both
+def test_a_lease_keeps_its_ttl_if_the_source_stops_before_it_is_asked(servers, source, place):
+    archiver, revisions = Archiver(source, place), {}
+    for number in range(3):
+        archiver.reaches(put(source, "a"))
+        lease = source.call("lease/grant", TTL=86400)["ID"]
+        revisions[lease] = put(source, f"held{number}", lease=lease)
+        source.call("kv/range", **EVERYTHING)
+        kill(source)
+        start(source.program, source)
+    archiver.reaches(put(source, "a"))
+    for lease, revision in revisions.items():
+        member = restore(servers, place, f"--to-revision={revision}")
+        assert member.call("lease/timetolive", ID=lease)["grantedTTL"] == "86400"
+        kill(member)
+
+
+def test_a_restore_warns_of_a_change_of_users_just_before_the_end(servers, source, place):
+    run("etcdctl", f"--endpoints={source.url}", "user", "add", "bob:pw")
+    archiver = Archiver(source, place, "--max-lag=1h")
+    archiver.reaches(1)
+    run("etcdctl", f"--endpoints={source.url}", "user", "delete", "bob")
+    put(source, "secret")
+    archiver.stop()
+    code, said = attempt("kijabi", "backup", "restore", place, *Member(servers, "heir").identity())
+    assert code == 0 and "users and roles are those of" in said, said
+
+
+def test_an_archiver_finds_and_replaces_a_damaged_snapshot(servers, source, place):
+    archiver = Archiver(source, place)
+    archiver.reaches(put(source, "a"))
+    archiver.stop()
+    snapshots(place)[0].write_bytes(snapshots(place)[0].read_bytes()[:-40])
+    archiver.start()
+    eventually(lambda: len(snapshots(place)) == 2)
+    assert archiver.metric("last_gap_timestamp_seconds") > 0
+    assert restored(servers, place) == dump(source)
+
+
+def test_a_frozen_endpoint_is_passed_over_and_an_incomplete_stop_fails(servers, source, place):
+    frozen = Member(servers, "frozen")
+    start(KIJABI, frozen)
+    frozen.process.send_signal(signal.SIGSTOP)
+    servers.callback(frozen.process.send_signal, signal.SIGCONT)
+    archiver = Archiver(source, place, f"--endpoints={frozen.url},{source.url}")
+    archiver.reaches(put(source, "a"))
+    assert frozen.url not in archiver.log.read_text()
+    kill(source)
+    archiver.process.terminate()
+    assert archiver.process.wait(60) == 1 and "may lack the last" in archiver.log.read_text()
 
 
 def test_the_window_moves_and_other_files_stay(servers, source, place):
@@ -357,6 +422,7 @@ def test_a_full_or_emptied_destination_costs_the_source_no_snapshot(servers, sou
         file.unlink()
     archiver.process.send_signal(signal.SIGCONT)
     eventually(lambda: snapshots(place) and spans(place)[-1][1:] == (revision, revision))
+    assert archiver.metric("last_gap_timestamp_seconds") > 0
 
 
 @contextlib.contextmanager

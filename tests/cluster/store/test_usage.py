@@ -3,6 +3,7 @@
 import http.client
 import json
 import random
+import signal
 import subprocess
 import threading
 from contextlib import contextmanager
@@ -154,6 +155,16 @@ def test_top_on_etcd_shows_writes_and_says_so(member):
     [row] = sample["prefixes"]
     assert (sample["source"], sample["clients"], row["prefix_text"]) == ("watch", None, "/written/")
     assert row["received_bytes"] == 16 * row["writes"] and text.count("what a watch can tell") == 2
+
+
+@pytest.mark.parametrize("program", [ETCD], ids=["etcd"])
+def test_top_does_not_take_a_frozen_etcd_for_an_idle_one(servers, member):
+    command = ("kijabi", "kv", "top", "-o", "json", "--interval=200ms", "-n30")
+    top = servers.spawn(*command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+    assert top.stdout.readline()
+    member.process.send_signal(signal.SIGSTOP)
+    servers.callback(member.process.send_signal, signal.SIGCONT)
+    assert top.wait(60) == 1
 
 
 def enable_logins():

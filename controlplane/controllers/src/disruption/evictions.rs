@@ -28,7 +28,7 @@ impl Evictions {
         let before = all.remove(key).unwrap_or_default();
         let mut ahead = BTreeMap::new();
         let Some(budget) = budget else { return ahead };
-        let entries = budget.status.iter().flat_map(|it| it.disrupted_pods.clone()).flatten();
+        let entries = budget.status.iter().filter_map(|it| it.disrupted_pods.clone()).flatten();
         for entry in entries {
             let first = || (version_of(&budget.metadata), clock::now());
             let (version, at) = before.get(&entry).copied().unwrap_or_else(first);

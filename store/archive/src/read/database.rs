@@ -85,7 +85,7 @@ impl Plan {
         }
         snapshot::seal(writer.finish_unsynced()?.0)?;
         let warning = format!(
-            "{unknown} leases had ended before their TTL was read, and get {UNKNOWN_TTL_SECONDS} s"
+            "{unknown} leases get a TTL of {UNKNOWN_TTL_SECONDS} s: they or the source ended before theirs was read"
         );
         Ok((unknown > 0).then_some(warning))
     }

@@ -22,8 +22,6 @@ pub(super) struct Draft {
     pub(super) header: Header,
     /// The head of the segment before it in its chain.
     pub(super) previous: Option<Bytes>,
-    /// The leases whose TTLs are to be asked for.
-    pub(super) new_leases: Vec<i64>,
     events: Vec<u8>,
     /// The first event of the last revision that has begun.
     opening: Option<Event>,
@@ -37,7 +35,6 @@ impl Draft {
         Self {
             header,
             previous: None,
-            new_leases: Vec::new(),
             events: Vec::new(),
             opening: None,
             marks: VecDeque::new(),
@@ -73,7 +70,7 @@ impl Draft {
             event.encode_length_delimited(&mut self.events).expect("a Vec has room");
             let lease = event.kv.as_ref().map_or(0, |it| it.lease);
             if lease != 0 && self.known_leases.insert(lease) {
-                self.new_leases.push(lease);
+                self.header.open_leases.push(lease);
             }
             if self.opening.as_ref().map(revision_of) != Some(revision_of(&event)) {
                 self.opening = Some(event);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
-use futures::{StreamExt as _, stream};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kijabi_base::clock::{self, Instant};
 use kijabi_base::tasks::{self, Shutdown};
 use kijabi_proto::standby::Lease;
@@ -22,7 +22,7 @@ use super::draft::Draft;
 use super::metrics::Task;
 use super::resume::{self, Break};
 use super::{Archiver, Written};
-use crate::format::{HEAD_BYTES, Header, Mark, Segment};
+use crate::format::{HEAD_BYTES, Mark, Segment};
 use crate::snapshot;
 
 /// How often the source's revision is read, which is how exact a time is.
@@ -46,7 +46,6 @@ struct Reading {
     head: Head,
     answered_ms: u64,
     compacted: i64,
-    auth: u64,
 }
 
 struct Follower<'a> {
@@ -87,22 +86,16 @@ async fn keep_reading(
     interval: Duration,
     readings: &mpsc::Sender<Result<Reading, source::Error>>,
 ) -> Result<Infallible, source::Error> {
-    let (mut ticks, mut due, mut auth) =
-        (clock::every(MARK_INTERVAL.min(interval)), clock::now(), 0);
+    let (mut ticks, mut due) = (clock::every(MARK_INTERVAL.min(interval)), clock::now());
     loop {
         ticks.tick().await;
         if due <= clock::now() {
             due = clock::now() + interval;
             compacted = link.compacted_above(compacted).await?.unwrap_or(compacted);
-            auth = snapshot::auth(link).await?;
         }
         let head = link.head().await?;
-        let _ = readings.try_send(Ok(Reading {
-            head,
-            answered_ms: clock::wall_ms() + 1,
-            compacted,
-            auth,
-        }));
+        let _ =
+            readings.try_send(Ok(Reading { head, answered_ms: clock::wall_ms() + 1, compacted }));
     }
 }
 
@@ -147,22 +140,23 @@ impl Follower<'_> {
                 }
                 _ = ticks.tick() => break,
                 () = stop.wait() => {
-                    let _ = tokio::time::timeout(DRAIN_TIMEOUT, self.drain()).await;
+                    let drained = tokio::time::timeout(DRAIN_TIMEOUT, self.drain()).await;
+                    drained.context("the source has not sent its last revisions")??;
                     return Ok(Some(End::Stopped));
                 }
             }
         }
-        self.ask_leases().await.map(|()| None)
+        self.complete().await.map(|()| None)
     }
 
     fn note(&mut self, reading: Reading) -> anyhow::Result<Option<Break>> {
-        let Reading { head, answered_ms, compacted, auth } = reading;
+        let Reading { head, answered_ms, compacted } = reading;
         let header = &mut self.draft.header;
         if let Some(found) = resume::contradiction(header, &head) {
             return Ok(Some(found));
         }
         header.raft_index = head.raft_index.unwrap_or(header.raft_index);
-        (header.compacted, header.auth) = (compacted, auth);
+        header.compacted = compacted;
         if head.revision <= header.revision {
             self.heard = clock::now();
         }
@@ -173,16 +167,20 @@ impl Follower<'_> {
 
     async fn drain(&mut self) -> anyhow::Result<()> {
         let head = self.link.head().await?;
-        let Header { compacted, auth, .. } = self.draft.header;
-        if self
-            .note(Reading { head, answered_ms: clock::wall_ms() + 1, compacted, auth })?
-            .is_none()
-        {
+        let compacted = self.draft.header.compacted;
+        if self.note(Reading { head, answered_ms: clock::wall_ms() + 1, compacted })?.is_none() {
             while self.draft.header.revision < head.revision && !self.draft.is_full() {
                 self.draft.push(self.revisions.next().await?);
             }
         }
-        self.ask_leases().await
+        self.complete().await
+    }
+
+    /// Asks for what the events do not tell. Users are read last, so no event is newer than they.
+    async fn complete(&mut self) -> anyhow::Result<()> {
+        self.ask_leases().await?;
+        self.draft.header.auth = snapshot::auth(self.link).await?;
+        Ok(())
     }
 
     /// A lease that is gone already stays unknown.
@@ -190,11 +188,12 @@ impl Follower<'_> {
         let link = self.link;
         let ask =
             |id| async move { link.lease_ttl(id).await.map(|it| it.map(|ttl| Lease { id, ttl })) };
-        let ids = std::mem::take(&mut self.draft.new_leases);
-        let mut answers = stream::iter(ids).map(ask).buffer_unordered(QUESTIONS_IN_FLIGHT_MAX);
-        while let Some(lease) = answers.next().await {
-            self.draft.header.leases.extend(lease?);
-        }
+        let header = &mut self.draft.header;
+        let questions = stream::iter(header.open_leases.clone()).map(ask);
+        let answers: Vec<_> =
+            questions.buffer_unordered(QUESTIONS_IN_FLIGHT_MAX).try_collect().await?;
+        header.leases.extend(answers.into_iter().flatten());
+        header.open_leases.clear();
         Ok(())
     }
 

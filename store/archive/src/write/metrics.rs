@@ -29,7 +29,7 @@ pub struct Metrics {
     lag: Gauge,
     revision: IntGauge,
     failing: IntGauge,
-    pub(super) last_gap: IntGauge,
+    last_gap: IntGauge,
     state: Arc<Mutex<State>>,
 }
 
@@ -56,7 +56,7 @@ impl Metrics {
             ),
             last_gap: gauge(
                 "kijabi_archive_last_gap_timestamp_seconds",
-                "When this archiver last found a gap or began a new timeline.",
+                "When this archiver last found a gap or damage, or began a new timeline.",
             ),
             state: Arc::new(Mutex::new(State {
                 current_ms: clock::wall_ms(),
@@ -73,6 +73,15 @@ impl Metrics {
             return Some(format!("it is {} s behind{}", lag.as_secs(), why.unwrap_or_default()));
         }
         state.problems.range(Task::Attachment..).next().map(|it| it.1.clone())
+    }
+
+    /// Why the last segment is not written, if it is not.
+    pub fn unwritten(&self) -> Option<String> {
+        self.state.lock().problems.get(&Task::Segments).cloned()
+    }
+
+    pub(super) fn note_gap(&self) {
+        self.last_gap.set((clock::wall_ms() / 1_000).cast_signed());
     }
 
     fn lag(&self) -> Duration {

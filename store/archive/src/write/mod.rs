@@ -14,7 +14,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, ensure};
+use futures::stream::FuturesUnordered;
+use futures::{StreamExt as _, TryFutureExt as _};
 use kijabi_base::backoff::{Backoff, Retries};
 use kijabi_base::clock::{self, Instant};
 use kijabi_base::tasks::Shutdown;
@@ -85,6 +87,8 @@ struct Memory {
     quiet_at: Option<u64>,
     /// Whether another one has taken a segment's name since this one last wrote.
     has_rival: bool,
+    /// Whether another one went on with a chain that this source does not continue.
+    is_stranger: bool,
     /// A chain, and a break in it that only its watch has shown.
     broken: Option<(u64, Break)>,
     snapshots: Retries,
@@ -98,19 +102,22 @@ impl Archiver {
     }
 
     /// Fails unless one endpoint admits it, and the destination can be listed and written.
-    pub async fn check(&self) -> anyhow::Result<()> {
-        let mut failures = Vec::new();
-        for url in &self.options.source.endpoints {
-            match self.connect(url).await {
-                Ok(_) => {
-                    Index::list(&self.folder).await?.tail(&self.folder).await?;
-                    self.probe().await?;
-                    return snapshot::work_file(&self.options.work_dir).map(drop);
-                }
+    /// [`Self::run`] then begins with that endpoint.
+    pub async fn check(&mut self) -> anyhow::Result<()> {
+        let (endpoints, mut failures) = (self.options.source.endpoints.iter(), Vec::new());
+        let mut attempts: FuturesUnordered<_> =
+            endpoints.enumerate().map(|(at, url)| self.connect(url).map_ok(move |_| at)).collect();
+        let working = loop {
+            match attempts.next().await.ok_or_else(|| anyhow!(failures.join("; ")))? {
+                Ok(at) => break at,
                 Err(error) => failures.push(format!("{error:#}")),
             }
-        }
-        Err(anyhow!(failures.join("; ")))
+        };
+        drop(attempts);
+        self.options.source.endpoints.rotate_left(working);
+        Index::list(&self.folder).await?.tail(&self.folder).await?;
+        self.probe().await?;
+        snapshot::work_file(&self.options.work_dir).map(drop)
     }
 
     /// Archives until `stop`, and then up to the source's current revision if that is near.
@@ -140,8 +147,14 @@ impl Archiver {
 
     async fn keep_following(&self, stop: &Shutdown) {
         let (snapshots, next_snapshot) = (SNAPSHOT_AGAIN.retries(), clock::now());
-        let mut memory =
-            Memory { quiet_at: None, has_rival: false, broken: None, snapshots, next_snapshot };
+        let mut memory = Memory {
+            quiet_at: None,
+            has_rival: false,
+            is_stranger: false,
+            broken: None,
+            snapshots,
+            next_snapshot,
+        };
         let mut retries = RECONNECT.retries();
         for url in self.options.source.endpoints.iter().cycle() {
             let started = clock::now();
@@ -174,6 +187,7 @@ impl Archiver {
         let ended = follow::run(self, &link, &mut draft, revisions, stop).await;
         if let Some(written) = &*self.written.lock() {
             (memory.quiet_at, memory.has_rival) = (Some(written.header.sequence), false);
+            memory.is_stranger = false;
         }
         match ended? {
             End::Stopped => {}
@@ -199,15 +213,17 @@ impl Archiver {
         let noted =
             memory.broken.as_ref().filter(|it| it.0 == tail.header.chain).map(|it| it.1.clone());
         let resumed = resume::check(link, head, &index, &tail.header, noted).await?;
-        let is_other_source = matches!(resumed, Err(Break::Restored(_)));
-        if !is_other_source {
+        if resumed.is_ok() {
+            memory.is_stranger = false;
             self.metrics.note(&tail.header);
         }
-        if (is_other_source || memory.has_rival) && memory.quiet_at != Some(index.end()) {
-            drop(resumed);
-            memory.quiet_at =
-                self.wait_for_silence(tail.header, index.end(), is_other_source).await?;
-            return Ok(None);
+        // Two stores can have the same cluster id, so a live writer counts against any break.
+        if (resumed.is_err() || memory.has_rival) && memory.quiet_at != Some(index.end()) {
+            let continues = resumed.map(drop).is_ok();
+            return self
+                .wait_for_silence(tail.header, index.end(), continues, memory)
+                .await
+                .map(|()| None);
         }
         match resumed {
             Ok((revisions, first)) => {
@@ -217,17 +233,24 @@ impl Archiver {
                 }
                 Ok(Some((draft, revisions)))
             }
-            Err(why) => self.begin(link, head, &index, Some((&tail.header, why)), memory).await,
+            Err(mut why) => {
+                if memory.is_stranger {
+                    why = Break::Restored("the source is another store".into());
+                }
+                self.begin(link, head, &index, Some((&tail.header, why)), memory).await
+            }
         }
     }
 
-    /// Returns the last segment once its writer has missed its turn; `None` if a new chain begins.
+    /// Waits until the last segment's writer has missed its turn, or a new chain begins. Fails if
+    /// that writer lives, and this source does not `continue` its chain.
     async fn wait_for_silence(
         &self,
         mut last: Header,
         mut end: u64,
-        is_other_source: bool,
-    ) -> anyhow::Result<Option<u64>> {
+        continues: bool,
+        memory: &mut Memory,
+    ) -> anyhow::Result<()> {
         let (mut heard, mut is_told) = (clock::now(), false);
         loop {
             let interval = Duration::from_millis(last.interval_ms);
@@ -235,21 +258,21 @@ impl Archiver {
                 Ok(next) if next.header.chain == last.chain => {
                     (last, end, heard) = (next.header, end + 1, clock::now());
                 }
-                Err(Fault::Missing) if heard.elapsed() > interval * 2 => return Ok(Some(end)),
+                Err(Fault::Missing) if heard.elapsed() > interval * 2 => {
+                    memory.quiet_at = Some(end);
+                    return Ok(());
+                }
                 Err(Fault::Missing) => {
                     tokio::time::sleep(interval / 4).await;
                     continue;
                 }
-                _ => return Ok(None),
+                _ => return Ok(()),
             }
-            if is_other_source {
-                let error = anyhow!("another archiver writes another store's revisions there");
-                self.metrics.report(Task::Segments, Some(&error));
-            } else {
-                self.metrics.succeed(&last);
-                if !std::mem::replace(&mut is_told, true) {
-                    tracing::info!("another archiver writes this archive; waiting until it stops");
-                }
+            memory.is_stranger = !continues;
+            ensure!(continues, "another archiver writes another store's revisions there");
+            self.metrics.succeed(&last);
+            if !std::mem::replace(&mut is_told, true) {
+                tracing::info!("another archiver writes this archive; waiting until it stops");
             }
         }
     }
@@ -283,12 +306,15 @@ impl Archiver {
         };
         let header = begun.await;
         memory.next_snapshot = clock::now() + memory.snapshots.failed().max(started.elapsed());
-        let header = header?;
+        let mut header = header?;
+        if header.reason.is_empty() && memory.quiet_at.is_some() {
+            header.reason = "the earlier files have disappeared".into();
+        }
         let Header { timeline, revision, reason, .. } = &header;
         if reason.is_empty() {
             tracing::info!(timeline, revision, "the archive begins with a snapshot");
         } else {
-            self.metrics.last_gap.set((clock::wall_ms() / 1_000).cast_signed());
+            self.metrics.note_gap();
             tracing::warn!(timeline, revision, reason, "the archive begins again with a snapshot");
         }
         Ok(Some((Draft::new(header), revisions)))

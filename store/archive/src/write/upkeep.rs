@@ -31,11 +31,49 @@ const AGAIN: Backoff = Backoff { min: Duration::from_secs(10), max: Duration::fr
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(600);
 const REMOVALS_IN_FLIGHT_MAX: usize = 8;
 
+/// What reading snapshots back has shown.
+#[derive(Default)]
+struct Checked {
+    damaged: Vec<Snapshot>,
+    /// The chain's last whole snapshot, and its size.
+    newest: Option<(Snapshot, u64)>,
+}
+
+impl Checked {
+    async fn is_whole(&mut self, archiver: &Archiver, it: Snapshot) -> anyhow::Result<bool> {
+        let (folder, work_dir) = (&archiver.folder, &archiver.options.work_dir);
+        if !self.damaged.contains(&it)
+            && let Err(fault) = snapshot::unpack(folder, &it, work_dir, std::io::sink()).await?
+        {
+            tracing::error!("{} {fault}", folder.location().join(&it.name()));
+            archiver.metrics.note_gap();
+            self.damaged.push(it);
+        }
+        Ok(!self.damaged.contains(&it))
+    }
+
+    /// Reads the snapshot that a restore of the last moment needs, once for each start.
+    async fn check_newest(
+        &mut self,
+        archiver: &Archiver,
+        index: &Index,
+        last: &Header,
+    ) -> anyhow::Result<()> {
+        for (it, bytes) in index.snapshots.iter().rev().filter(|it| it.0.chain == last.chain) {
+            if self.newest == Some((*it, *bytes)) || self.is_whole(archiver, *it).await? {
+                self.newest = Some((*it, *bytes));
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
 pub(super) async fn run(archiver: &Archiver) -> Infallible {
     let period = (archiver.options.keep / 20).min(LIST_INTERVAL_MAX);
     let (mut ticks, mut retries) = (clock::every(archiver.interval()), AGAIN.retries());
     let (mut next_list, mut next_snapshot, mut listed) = (clock::now(), clock::now(), None);
-    let mut damaged = Vec::new();
+    let mut checked = Checked::default();
     loop {
         ticks.tick().await;
         let Some(written) = archiver.written.lock().clone() else { continue };
@@ -52,9 +90,9 @@ pub(super) async fn run(archiver: &Archiver) -> Infallible {
             }
         };
         // First, because the destination may be full.
-        let pruned = prune(archiver, &index, &written.header, &mut damaged).await;
+        let pruned = prune(archiver, &index, &written.header, &mut checked).await;
         archiver.metrics.report(Task::Pruning, pruned.as_ref().err());
-        index.snapshots.retain(|it, _| !damaged.contains(it));
+        index.snapshots.retain(|it, _| !checked.damaged.contains(it));
         if !is_snapshot_due(&index, &written.header, archiver.options.keep) {
             archiver.metrics.report(Task::Snapshots, None);
         } else if clock::now() < next_snapshot {
@@ -140,27 +178,18 @@ async fn prune(
     archiver: &Archiver,
     index: &Index,
     last: &Header,
-    damaged: &mut Vec<Snapshot>,
+    checked: &mut Checked,
 ) -> anyhow::Result<()> {
     let (folder, options) = (&archiver.folder, &archiver.options);
-    damaged.retain(|it| index.snapshots.contains_key(it));
+    checked.damaged.retain(|it| index.snapshots.contains_key(it));
     for base in before_window(index, last, options.keep) {
         let first = index::read(folder, base.sequence).await?;
-        if damaged.contains(&base) || !first.is_ok_and(|it| it.header.chain == base.chain) {
-            continue;
-        }
-        if let Err(fault) =
-            snapshot::unpack(folder, &base, &options.work_dir, std::io::sink()).await?
+        if first.is_ok_and(|it| it.header.chain == base.chain)
+            && checked.is_whole(archiver, base).await?
         {
-            tracing::error!(
-                "{} {fault}, so older files stay",
-                folder.location().join(&base.name())
-            );
-            damaged.push(base);
-            continue;
+            *archiver.horizon.lock() = (last.chain, base.sequence);
+            break;
         }
-        *archiver.horizon.lock() = (last.chain, base.sequence);
-        break;
     }
     let snapshots =
         index.snapshots.keys().filter(|it| it.sequence < last.horizon).map(Snapshot::name);
@@ -175,7 +204,7 @@ async fn prune(
     for name in &index.others {
         folder.remove_if_abandoned(name).await?;
     }
-    Ok(())
+    checked.check_newest(archiver, index, last).await
 }
 
 #[cfg(test)]

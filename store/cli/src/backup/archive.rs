@@ -125,7 +125,7 @@ pub fn deletions(args: &flags::Deletions) -> anyhow::Result<()> {
                 revision - 1
             );
         }
-        None => eprintln!("the archive has no deletion of these keys"),
+        None => eprintln!("the archived revisions have no deletion of these keys"),
     }
     ensure!(result.faults.is_empty(), "not all was searched: {}", result.faults.join("; "));
     Ok(())

@@ -47,7 +47,8 @@ pub fn run(args: flags::Archive) -> anyhow::Result<()> {
         let (folder, registry) =
             (Folder::open(&destination, &kijabi_bucket::variables())?, Registry::new());
         let options = Options { source, keep, max_lag, work_dir, attach: None };
-        let archiver = Archiver::new(folder, options, Metrics::new(&registry));
+        let metrics = Metrics::new(&registry);
+        let mut archiver = Archiver::new(folder, options, metrics.clone());
         let page: Arc<dyn Handler> =
             Arc::new(Page { refresh: front::process_metrics(&registry), registry });
         let mut servers = Vec::new();
@@ -70,6 +71,9 @@ pub fn run(args: flags::Archive) -> anyhow::Result<()> {
             () = stop.wait() => return Ok(()),
         }
         tokio::join!(archiver.run(&stop), join_all(servers));
-        Ok(())
+        match metrics.unwritten() {
+            Some(why) => anyhow::bail!("the archive may lack the last revisions: {why}"),
+            None => Ok(()),
+        }
     })
 }

@@ -8,6 +8,7 @@ use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
 use kijabi_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use kijabi_proto::usage::Counts;
 use kijabi_server::usage::{Busiest, Sum as _};
+use kijabi_source::Link;
 use tonic::Streaming;
 
 use super::Sample;
@@ -19,12 +20,12 @@ const NOTE: &str = "This store has no counters, so this is only what a watch can
     deleted, and their bytes. Clients, reads, refusals and watches are not shown.";
 
 #[derive(Default)]
-pub(super) struct Writes(Option<Streaming<WatchResponse>>);
+pub(super) struct Writes(Option<(Link, Streaming<WatchResponse>)>);
 
 impl Writes {
     pub(super) async fn sample(&mut self, kv: &Kv, flags: &Top) -> anyhow::Result<Sample> {
-        let responses = match &mut self.0 {
-            Some(responses) => responses,
+        let (member, responses) = match &mut self.0 {
+            Some(opened) => opened,
             None => self.0.insert(open(kv, flags).await?),
         };
         let (grouping, mut groups, started) =
@@ -47,15 +48,16 @@ impl Writes {
                 sample.total.add(&counts);
             }
         }
-        Ok(Sample {
-            seconds: started.elapsed().as_secs_f64(),
-            groups: super::rows(groups),
-            ..sample
-        })
+        let seconds = started.elapsed().as_secs_f64();
+        if sample.total.calls == 0 {
+            // A member that hangs is silent too.
+            member.head().await?;
+        }
+        Ok(Sample { seconds, groups: super::rows(groups), ..sample })
     }
 }
 
-async fn open(kv: &Kv, flags: &Top) -> anyhow::Result<Streaming<WatchResponse>> {
+async fn open(kv: &Kv, flags: &Top) -> anyhow::Result<(Link, Streaming<WatchResponse>)> {
     let (member, (key, range_end)) =
         (check_root(kv.target.any().await?).await?, flags.groups.range());
     let create =
@@ -65,5 +67,6 @@ async fn open(kv: &Kv, flags: &Top) -> anyhow::Result<Streaming<WatchResponse>> 
     );
     request.metadata_mut().insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
     let mut client = WatchClient::new(member.channel()).max_decoding_message_size(usize::MAX);
-    kv.target.call(client.watch(request)).await
+    let responses = kv.target.call(client.watch(request)).await?;
+    Ok((Link { url: "the member".to_owned(), connection: member }, responses))
 }

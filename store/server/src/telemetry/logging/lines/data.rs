@@ -93,7 +93,7 @@ pub(crate) fn denied_request(
 ) {
     line!(warn, "request denied",
         "remote": remote,
-        "user": user.unwrap_or_default(),
+        "user": user.unwrap_or_default().escape_debug().to_string(),
         "response type": path,
         "request content": content,
         "error": error,
