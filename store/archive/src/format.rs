@@ -70,6 +70,12 @@ pub(crate) struct Header {
     /// The time until its writer's next segment.
     #[prost(uint64, tag = "13")]
     pub(crate) interval_ms: u64,
+    /// For how long archivers have written this archive.
+    #[prost(uint64, tag = "23")]
+    pub(crate) archived_ms: u64,
+    /// A hash of its writer's host and endpoints. The same one means the same source.
+    #[prost(fixed64, tag = "24")]
+    pub(crate) writer: u64,
 
     #[prost(fixed64, tag = "14")]
     pub(crate) cluster_id: u64,
@@ -80,18 +86,29 @@ pub(crate) struct Header {
     /// Changes whenever the source's users and roles do; 0 from etcd 3.4, which does not tell.
     #[prost(uint64, tag = "17")]
     pub(crate) auth: u64,
-    /// The leases that its events name, unless a recent segment has them.
+    /// The leases that its events name.
     #[prost(message, repeated, tag = "18")]
     pub(crate) leases: Vec<Lease>,
     /// Those whose TTLs are still to be asked for. A later segment has the answers.
     #[prost(int64, repeated, tag = "21")]
     pub(crate) open_leases: Vec<i64>,
+    /// Whether its leases and `auth` were read after its last event. If not, a later one's count.
+    #[prost(bool, tag = "22")]
+    pub(crate) is_complete: bool,
 
     /// What else a restore needs, such as a cluster's keys, and the last segment that has it.
     #[prost(bytes = "bytes", tag = "19")]
     pub(crate) attachment: Bytes,
     #[prost(uint64, tag = "20")]
     pub(crate) attached_at: u64,
+}
+
+impl Header {
+    /// Dates it. Time in which no archiver ran is not archived, nor is a jump of the clock.
+    pub(crate) fn stamp(&mut self, now_ms: u64, interval_ms: u64) {
+        self.archived_ms += now_ms.saturating_sub(self.written_ms).min(self.interval_ms);
+        (self.written_ms, self.interval_ms) = (now_ms, interval_ms);
+    }
 }
 
 /// A segment whose checksum is right.

@@ -42,6 +42,7 @@ class Member:
         return [*self.identity(), *clients, f"--listen-peer-urls={self.peer}", *self.extra]
 
     def start(self, program: Sequence[str], *flags: str) -> None:
+        self.program = program
         with self.log.open("w") as log:
             self.process = self.servers.spawn(*program, *self.flags(), *flags, stderr=log)
 

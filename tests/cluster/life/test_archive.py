@@ -2,7 +2,6 @@
 
 import base64
 import json
-from datetime import UTC, datetime
 
 import pytest
 
@@ -13,25 +12,9 @@ from harness.objects import named
 from life import long
 from life.test_settings import grow
 from life.verdicts import complains
+from store.archives import now, settled
 
 pytestmark = pytest.mark.timeout(1500)
-
-
-def now():
-    return datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-
-
-def archived(place):
-    """Waits until the archive has this moment."""
-    time = now()
-    status = ("kijabi", "backup", "status", place, "-wjson")
-    eventually(lambda: json.loads(run(*status))["spans"][-1]["to"]["time"] > time, pause=2)
-
-
-def after_the_writes(place):
-    """A time may lack the writes of the quarter second before it."""
-    archived(place)
-    return now()
 
 
 def write(api, name):
@@ -51,10 +34,10 @@ def test_all_masters_are_lost_after_a_rotation_of_the_encryption_key(cluster, ma
     cluster.load.stop()
     grow(cluster, masters)
     write(cluster.client(), "early")
-    before = after_the_writes(place)
+    before = settled(place, 2)
     first.run("kijabi secrets-encrypt rotate-keys")
     write(cluster.client(), "late")
-    archived(place)
+    settled(place, 2)
     assert len(json.loads(run("kijabi", "backup", "status", place, "-wjson"))["spans"]) == 1
     for master in cluster.masters:
         master.power_off()
@@ -73,13 +56,13 @@ def test_it_is_one_setting_and_its_failure_shows_in_the_status(cluster, master):
     master.run(f"kijabi settings set --archive-dir {place} --archive-keep 100h")
     assert "unchanged" in master.run(f"kijabi settings set --archive-dir {place}")
     write(cluster.client(), "kept")
-    before = after_the_writes(place)
+    before = settled(place, 2)
     write(cluster.client(), "mistake")
-    archived(place)
+    settled(place, 2)
     master.run(f"kijabi backup drill {place} --to {before}")
     master.run(f"kijabi recover --force --from-backup {place} --to {before}")
     assert words(master) == ["kept"]
-    archived(place)
+    settled(place, 2)
     assert "timeline 2" in master.run(f"kijabi backup status {place}")
 
     place.rename(place.with_name("moved"))

@@ -9,16 +9,34 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+import pytest
 import requests
 
 from harness import eventually
 from harness.lab import run
-from harness.members import KIJABI, Member, attempt, kill, start
+from harness.members import ETCD, KIJABI, Member, attempt, cluster, kill, start
 from harness.ports import free_port
 from harness.servers import Servers
 
 EVERYTHING: dict[str, Any] = {"key": "AA==", "range_end": "AA=="}
 _numbers = itertools.count()
+both = pytest.mark.parametrize("source", [KIJABI, ETCD], ids=["kijabi", "etcd"], indirect=True)
+
+
+@pytest.fixture
+def source(servers: Servers, request: pytest.FixtureRequest) -> Member:
+    [member] = cluster(servers, 1)
+    start(getattr(request, "param", KIJABI), member)
+    return member
+
+
+@pytest.fixture
+def place(servers: Servers) -> Path:
+    return servers.directory / "archive"
+
+
+def snapshots(place: Path) -> list[Path]:
+    return sorted(place.glob("*.snapshot.lz4"))
 
 
 def encoded(text: str | bytes) -> str:
@@ -82,6 +100,17 @@ def status(place: Path | str, code: int = 0) -> dict:
     )
     assert done.returncode == code and done.stdout, done
     return json.loads(done.stdout)
+
+
+def settled(place: Path | str, pause: float = 0.1) -> str:
+    """A time that the archive has, with all writes so far. The first mark may have begun before them."""
+
+    def passes(time: str) -> str:
+        return eventually(
+            lambda: (end := status(place)["spans"][-1]["to"]["time"]) > time and end, pause=pause
+        )
+
+    return passes(passes(now()))
 
 
 def spans(place: Path | str, code: int = 0) -> list[tuple[int, int, int]]:

@@ -1,12 +1,11 @@
 """`kijabi backup archive` beside etcd and Kijabi. What the source served is the right answer."""
 
+# ruff: noqa: F811
+
 import contextlib
 import json
-import os
 import random
 import shutil
-import signal
-import subprocess
 
 import pytest
 import requests
@@ -14,42 +13,28 @@ import requests
 from harness import eventually
 from harness.bucket import bucket
 from harness.lab import run
-from harness.members import ETCD, KIJABI, Member, attempt, cluster, kill, start
+from harness.members import KIJABI, Member, attempt, kill, start
 from harness.own_lab import third_party
 from harness.ports import free_port
 from store.archives import (
     EVERYTHING,
     Archiver,
+    both,
     dump,
     encoded,
-    now,
+    place,  # noqa: F401
     put,
     refusal,
     restore,
     restored,
+    settled,
+    snapshots,
+    source,  # noqa: F401
     spans,
     status,
 )
 
 pytestmark = pytest.mark.timeout(900)
-both = pytest.mark.parametrize("source", [KIJABI, ETCD], ids=["kijabi", "etcd"], indirect=True)
-
-
-@pytest.fixture
-def source(servers, request):
-    [member] = cluster(servers, 1)
-    member.program = getattr(request, "param", KIJABI)
-    start(member.program, member)
-    return member
-
-
-@pytest.fixture
-def place(servers):
-    return servers.directory / "archive"
-
-
-def snapshots(place):
-    return sorted(place.glob("*.snapshot.lz4"))
 
 
 def change(source, rng):
@@ -113,9 +98,7 @@ def test_a_mistaken_deletion_is_found_and_etcd_restores_the_moment_before(server
     for key in (b"/app/\x1b[2J\n", b"/app/b", b"/other"):
         put(source, key, "secret", lease=lease)
     before = dump(source)
-    archiver.reaches(before[0])
-    time = now()
-    eventually(lambda: status(place)["spans"][0]["to"]["time"] > time)
+    time = settled(place)
     run("kijabi", "kv", "del", "/app/", "--prefix", f"--endpoints={source.url}")
     archiver.stop()
 
@@ -166,55 +149,6 @@ def test_a_revision_larger_than_a_segment_stays_whole(servers, source, place):
     assert len(restored(servers, place, f"--to-revision={revision}")[1]) == 12
     assert restored(servers, place, f"--to-revision={revision + 1}") == (revision + 1, [])
     assert restored(servers, place) == dump(source)
-
-
-@pytest.mark.parametrize("harm", ["remove", "flip", "cut"])
-def test_a_bad_segment_is_named_and_never_skipped(servers, source, place, harm):
-    archiver = Archiver(source, place)
-    archiver.reaches(1)
-    archiver.reaches(put(source, "a"))
-    whole = dump(source)
-    archiver.stop()
-    bad = place / f"{len(list(place.glob('*.segment'))) + 1:012}.segment"
-    archiver.start()
-    eventually(bad.exists)
-    archiver.reaches(put(source, "b"))
-    archiver.reaches(put(source, "c"))
-    archiver.stop()
-    content = bad.read_bytes()
-    bad.unlink()
-    if harm != "remove":
-        bad.write_bytes(content[:-1] + (bytes([content[-1] ^ 1]) if harm == "flip" else b""))
-
-    for said in (
-        refusal(servers, place),
-        refusal(servers, place, "--to-revision=4"),
-        *status(place, 1)["faults"],
-    ):
-        assert bad.name in said and "whole is revision 2" in said, said
-    assert spans(place, 1) == [(1, 1, 2)] and restored(servers, place, "--to-revision=2") == whole
-    assert attempt("kijabi", "backup", "deletions", place, "a")[0] == 1
-    if harm == "remove":
-        archiver.start()
-        eventually(lambda: len(snapshots(place)) == 2, "a snapshot after the hole")
-        assert restored(servers, place) == dump(source)
-
-
-def test_a_damaged_end_or_snapshot_is_got_round(servers, source, place):
-    archiver = Archiver(source, place)
-    archiver.reaches(1)
-    archiver.reaches(put(source, "a"))
-    archiver.stop()
-    max(place.glob("*.segment")).write_bytes(b"")
-    assert "is damaged" in refusal(servers, place)
-    archiver.start()
-    archiver.says("begins again")
-    archiver.reaches(put(source, "b"))
-    archiver.stop()
-    assert restored(servers, place) == dump(source)
-    last = snapshots(place)[-1]
-    last.write_bytes(last.read_bytes()[:-40])
-    assert last.name in refusal(servers, place) and last.name in str(status(place, 1)["faults"])
 
 
 @both
@@ -273,91 +207,15 @@ def test_a_restored_source_begins_a_timeline_even_if_it_has_gone_further(servers
     assert restored(servers, place) == dump(source) and restored(servers, place, "--timeline=1") == old
 
 
-def test_two_archivers_do_no_harm_and_one_takes_over(servers, source, place):
-    pair = [Archiver(source, place) for _ in range(2)]
-    for number in range(10):
-        revision = put(source, f"k{number}")
-        for archiver in pair:
-            archiver.reaches(revision)
-    for archiver in pair:
-        archiver.kill()
-        archiver.start()
-        for it in pair:
-            it.reaches(put(source, "more"))
-    pair[0].kill()
-    pair[1].reaches(last := put(source, "last"))
-    assert status(place)["faults"] == [] and restored(servers, place) == dump(source)
-    assert [(timeline, end) for timeline, _, end in spans(place)][-1] == (1, last)
-
-
-def test_another_store_with_the_same_cluster_id_waits_and_begins_a_timeline(servers, source, place):
-    archiver, twin = Archiver(source, place, "--max-lag=10s"), Member(servers, "twin")
-    archiver.reaches(last := put(source, "/production"))
-    twin.name, twin.cluster = source.name, source.cluster
-    twin.start(KIJABI, f"--initial-advertise-peer-urls={source.peer}")
-    eventually(lambda: put(twin, "/staging"))
-    twin.call("kv/compaction", revision=[put(twin, "/staging") for _ in range(20)][-1])
-    ids = {it.call("kv/range", **EVERYTHING)["header"]["cluster_id"] for it in (source, twin)}
-    assert len(ids) == 1
-    intruder = Archiver(twin, place)
-    intruder.says("another store")
-    assert [it[::2] for it in spans(place)] == [(1, last)] and intruder.metric("failing") == 1
-    archiver.stop()
-    intruder.reaches(dump(twin)[0])
-    assert [it[0] for it in spans(place)] == [1, 2]
-    assert restored(servers, place, "--timeline=1") == dump(source)
-
-
-@both
-def test_a_lease_keeps_its_ttl_if_the_source_stops_before_it_is_asked(servers, source, place):
-    archiver, revisions = Archiver(source, place), {}
-    for number in range(3):
-        archiver.reaches(put(source, "a"))
-        lease = source.call("lease/grant", TTL=86400)["ID"]
-        revisions[lease] = put(source, f"held{number}", lease=lease)
-        source.call("kv/range", **EVERYTHING)
-        kill(source)
-        start(source.program, source)
-    archiver.reaches(put(source, "a"))
-    for lease, revision in revisions.items():
-        member = restore(servers, place, f"--to-revision={revision}")
-        assert member.call("lease/timetolive", ID=lease)["grantedTTL"] == "86400"
-        kill(member)
-
-
-def test_a_restore_warns_of_a_change_of_users_just_before_the_end(servers, source, place):
-    run("etcdctl", f"--endpoints={source.url}", "user", "add", "bob:pw")
-    archiver = Archiver(source, place, "--max-lag=1h")
-    archiver.reaches(1)
-    run("etcdctl", f"--endpoints={source.url}", "user", "delete", "bob")
-    put(source, "secret")
-    archiver.stop()
-    code, said = attempt("kijabi", "backup", "restore", place, *Member(servers, "heir").identity())
-    assert code == 0 and "users and roles are those of" in said, said
-
-
-def test_an_archiver_finds_and_replaces_a_damaged_snapshot(servers, source, place):
+def test_a_lease_id_that_is_granted_again_gets_the_longer_ttl(servers, source, place):
     archiver = Archiver(source, place)
-    archiver.reaches(put(source, "a"))
-    archiver.stop()
-    snapshots(place)[0].write_bytes(snapshots(place)[0].read_bytes()[:-40])
-    archiver.start()
-    eventually(lambda: len(snapshots(place)) == 2)
-    assert archiver.metric("last_gap_timestamp_seconds") > 0
-    assert restored(servers, place) == dump(source)
-
-
-def test_a_frozen_endpoint_is_passed_over_and_an_incomplete_stop_fails(servers, source, place):
-    frozen = Member(servers, "frozen")
-    start(KIJABI, frozen)
-    frozen.process.send_signal(signal.SIGSTOP)
-    servers.callback(frozen.process.send_signal, signal.SIGCONT)
-    archiver = Archiver(source, place, f"--endpoints={frozen.url},{source.url}")
-    archiver.reaches(put(source, "a"))
-    assert frozen.url not in archiver.log.read_text()
-    kill(source)
-    archiver.process.terminate()
-    assert archiver.process.wait(60) == 1 and "may lack the last" in archiver.log.read_text()
+    archiver.reaches(1)
+    for ttl in (600, 86400):
+        source.call("lease/grant", ID=77, TTL=ttl)
+        archiver.reaches(revision := put(source, "held", lease=77))
+        source.call("lease/revoke", ID=77)
+    member = restore(servers, place, f"--to-revision={revision}")
+    assert member.call("lease/timetolive", ID=77)["grantedTTL"] == "86400"
 
 
 def test_the_window_moves_and_other_files_stay(servers, source, place):
@@ -399,30 +257,6 @@ def test_users_need_a_snapshot_and_the_archiver_the_role_root(servers, source, p
         lambda: run("kijabi", "kv", "put", "a", "b", f"--endpoints={member.url}", "--user=root:pw"), pause=0.5
     )
     assert "user name is empty" in attempt("kijabi", "kv", "get", "a", f"--endpoints={member.url}")[1]
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to mount a small disk")
-def test_a_full_or_emptied_destination_costs_the_source_no_snapshot(servers, source, place):
-    place.mkdir()
-    run("mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", place)
-    servers.callback(subprocess.run, ["umount", "-l", place])
-    archiver = Archiver(source, place)
-    archiver.reaches(1)
-    while archiver.metric("failing") == 0:
-        attempt("dd", "if=/dev/zero", f"of={place}/ballast", "oflag=append", "conv=notrunc")
-    revision = put(source, "while it is full")
-    eventually(lambda: archiver.metric("lag_seconds") > 3)
-    (place / "ballast").unlink()
-    archiver.reaches(revision)
-    assert spans(place) == [(1, 1, revision)] and len(snapshots(place)) == 1
-    eventually(lambda: archiver.metric("failing") == 0)
-
-    archiver.process.send_signal(signal.SIGSTOP)
-    for file in place.iterdir():
-        file.unlink()
-    archiver.process.send_signal(signal.SIGCONT)
-    eventually(lambda: snapshots(place) and spans(place)[-1][1:] == (revision, revision))
-    assert archiver.metric("last_gap_timestamp_seconds") > 0
 
 
 @contextlib.contextmanager

@@ -125,7 +125,7 @@ impl Plan {
             let mut file = vec![0; *length];
             self.spool.read_exact(&mut file)?;
             let segment = Segment::decode(file.into()).context("a work file")?;
-            ttls.extend(segment.header.leases.iter().map(|it| (it.id, it.ttl)));
+            segment.header.leases.iter().for_each(|it| note_ttl(&mut ttls, it.id, it.ttl));
             replay.visit(&segment, |event, sub| {
                 let (row, record) = row_of(event, sub);
                 if row.main > self.after && row.main <= self.revision {
@@ -139,6 +139,12 @@ impl Plan {
     }
 }
 
+/// Of an id that was granted twice, the longer TTL counts, so that no key ends early.
+fn note_ttl(ttls: &mut HashMap<i64, i64>, id: i64, ttl: i64) {
+    let known = ttls.entry(id).or_default();
+    *known = ttl.max(*known);
+}
+
 /// Writes the leases that have keys: the watch does not tell when another one ends. Returns for how
 /// many the TTL is unknown.
 fn write_leases(
@@ -149,7 +155,7 @@ fn write_leases(
 ) -> anyhow::Result<usize> {
     scan(base, Bucket::Lease, |_, record| {
         let lease = Lease::decode(record)?;
-        ttls.entry(lease.id).or_insert(lease.ttl);
+        note_ttl(&mut ttls, lease.id, lease.ttl);
         Ok(())
     })?;
     let ids = keys.values().map(|it| it.lease).filter(|id| *id != 0);

@@ -128,10 +128,10 @@ async fn fetch(
             Ok(it) => {
                 broken = None;
                 let has_passed_base = it.header.revision >= base.revision;
-                let has_leases = it.header.open_leases.is_empty();
+                let is_complete = it.header.is_complete;
                 fetched.add(it).context("cannot write a work file")?;
                 // The segment that has the revision also has the attachment for it.
-                if fetched.progress.is_reached() && has_passed_base && has_leases {
+                if fetched.progress.is_reached() && has_passed_base && is_complete {
                     break;
                 }
                 continue;

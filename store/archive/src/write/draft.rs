@@ -4,6 +4,7 @@ use std::collections::{HashSet, VecDeque};
 
 use bytes::Bytes;
 use kijabi_proto::mvccpb::Event;
+use kijabi_proto::standby::Lease;
 use kijabi_source::{Batch, revision_of};
 use prost::Message as _;
 
@@ -13,9 +14,8 @@ use crate::format::{HEAD_BYTES, Header, Mark, Segment, fingerprint_of};
 const EVENT_BYTES_MAX: usize = 4 << 20;
 /// Marks that wait for their revisions. Later ones replace the last.
 const MARKS_MAX: usize = 20_000;
-const KNOWN_LEASES_MAX: usize = 100_000;
-/// In every so many segments, leases and the attachment are written again. A client may grant an id
-/// anew, and a replay should not have to begin long before its snapshot.
+/// In every so many segments, the attachment is written again, so that a replay need not begin long
+/// before its snapshot.
 const REPEAT_SEGMENTS: u64 = 32;
 
 pub(super) struct Draft {
@@ -26,7 +26,8 @@ pub(super) struct Draft {
     /// The first event of the last revision that has begun.
     opening: Option<Event>,
     marks: VecDeque<Mark>,
-    known_leases: HashSet<i64>,
+    /// Those that were added to the open ones.
+    named_leases: HashSet<i64>,
     attachment: Bytes,
 }
 
@@ -38,7 +39,7 @@ impl Draft {
             events: Vec::new(),
             opening: None,
             marks: VecDeque::new(),
-            known_leases: HashSet::new(),
+            named_leases: HashSet::new(),
             attachment: Bytes::new(),
         }
     }
@@ -69,7 +70,7 @@ impl Draft {
         for event in batch.events.into_iter().filter(|it| revision_of(it) > known) {
             event.encode_length_delimited(&mut self.events).expect("a Vec has room");
             let lease = event.kv.as_ref().map_or(0, |it| it.lease);
-            if lease != 0 && self.known_leases.insert(lease) {
+            if lease != 0 && self.named_leases.insert(lease) {
                 self.header.open_leases.push(lease);
             }
             if self.opening.as_ref().map(revision_of) != Some(revision_of(&event)) {
@@ -81,6 +82,14 @@ impl Draft {
                 (revision_of(&first), fingerprint_of(&first));
             self.take_marks();
         }
+    }
+
+    /// Closes the open leases. Each is asked for again at its next event, since a client may grant
+    /// an id anew.
+    pub(super) fn answer(&mut self, leases: impl Iterator<Item = Lease>) {
+        self.header.leases.extend(leases);
+        self.header.open_leases.clear();
+        self.named_leases.clear();
     }
 
     pub(super) fn mark(&mut self, mark: Mark) {
@@ -127,10 +136,6 @@ impl Draft {
         (header.sequence, header.after) = (header.sequence + 1, header.revision);
         header.continues = self.opening.is_some();
         (header.marks, header.leases, header.reason, header.attachment) = Default::default();
-        if header.sequence.is_multiple_of(REPEAT_SEGMENTS)
-            || self.known_leases.len() > KNOWN_LEASES_MAX
-        {
-            self.known_leases = HashSet::new();
-        }
+        header.is_complete = false;
     }
 }

@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kijabi_base::clock::{self, Instant};
@@ -32,8 +32,8 @@ const READINGS_MAX: usize = 4_096;
 const QUESTIONS_IN_FLIGHT_MAX: usize = 32;
 /// How long a watch may be silent about revisions that the source is known to have.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
-/// How long a stopping archiver waits for the source's last revisions.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a stopping archiver waits for a segment of the source's last revisions.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) enum End {
     Stopped,
@@ -57,6 +57,8 @@ struct Follower<'a> {
     /// When the watch last brought events, or lacked none.
     heard: Instant,
     bytes: u64,
+    /// The source's revision when the archiver was told to stop.
+    last: Option<i64>,
 }
 
 pub(super) async fn run(
@@ -68,7 +70,8 @@ pub(super) async fn run(
 ) -> anyhow::Result<End> {
     let (sender, readings) = mpsc::channel(READINGS_MAX);
     let (heard, compacted) = (clock::now(), draft.header.compacted);
-    let mut follower = Follower { archiver, link, draft, revisions, readings, heard, bytes: 0 };
+    let mut follower =
+        Follower { archiver, link, draft, revisions, readings, heard, bytes: 0, last: None };
     let reading = async {
         let Err(error) = keep_reading(link, compacted, archiver.interval(), &sender).await;
         let _ = sender.send(Err(error)).await;
@@ -141,8 +144,7 @@ impl Follower<'_> {
                 _ = ticks.tick() => break,
                 () = stop.wait() => {
                     let drained = tokio::time::timeout(DRAIN_TIMEOUT, self.drain()).await;
-                    drained.context("the source has not sent its last revisions")??;
-                    return Ok(Some(End::Stopped));
+                    return drained.context("the source has not sent its last revisions")?;
                 }
             }
         }
@@ -165,21 +167,26 @@ impl Follower<'_> {
         Ok(None)
     }
 
-    async fn drain(&mut self) -> anyhow::Result<()> {
-        let head = self.link.head().await?;
-        let compacted = self.draft.header.compacted;
-        if self.note(Reading { head, answered_ms: clock::wall_ms() + 1, compacted })?.is_none() {
-            while self.draft.header.revision < head.revision && !self.draft.is_full() {
-                self.draft.push(self.revisions.next().await?);
-            }
+    /// Returns `None` if a full segment has not reached the last revision.
+    async fn drain(&mut self) -> anyhow::Result<Option<End>> {
+        let (head, compacted) = (self.link.head().await?, self.draft.header.compacted);
+        let reading = Reading { head, answered_ms: clock::wall_ms() + 1, compacted };
+        if let Some(Break::Gap(why) | Break::Restored(why)) = self.note(reading)? {
+            bail!(why);
         }
-        self.complete().await
+        let last = *self.last.get_or_insert(head.revision);
+        while self.draft.header.revision < last && !self.draft.is_full() {
+            self.draft.push(self.revisions.next().await?);
+        }
+        self.complete().await?;
+        Ok((self.draft.header.revision >= last).then_some(End::Stopped))
     }
 
     /// Asks for what the events do not tell. Users are read last, so no event is newer than they.
     async fn complete(&mut self) -> anyhow::Result<()> {
         self.ask_leases().await?;
         self.draft.header.auth = snapshot::auth(self.link).await?;
+        self.draft.header.is_complete = true;
         Ok(())
     }
 
@@ -188,12 +195,10 @@ impl Follower<'_> {
         let link = self.link;
         let ask =
             |id| async move { link.lease_ttl(id).await.map(|it| it.map(|ttl| Lease { id, ttl })) };
-        let header = &mut self.draft.header;
-        let questions = stream::iter(header.open_leases.clone()).map(ask);
+        let questions = stream::iter(self.draft.header.open_leases.clone()).map(ask);
         let answers: Vec<_> =
             questions.buffer_unordered(QUESTIONS_IN_FLIGHT_MAX).try_collect().await?;
-        header.leases.extend(answers.into_iter().flatten());
-        header.open_leases.clear();
+        self.draft.answer(answers.into_iter().flatten());
         Ok(())
     }
 
@@ -205,8 +210,8 @@ impl Follower<'_> {
         if chain == header.chain {
             header.horizon = header.horizon.max(horizon);
         }
-        (header.written_ms, header.interval_ms) =
-            (clock::wall_ms() + 1, archiver.interval().as_millis() as u64);
+        header.stamp(clock::wall_ms() + 1, archiver.interval().as_millis() as u64);
+        header.writer = archiver.identity;
         let (folder, sequence, file) = (&archiver.folder, header.sequence, self.draft.encode());
         let head_of = async |sequence| folder.read(&Segment::name(sequence), HEAD_BYTES).await;
         if let Some(previous) = &self.draft.previous {

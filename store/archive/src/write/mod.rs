@@ -10,15 +10,17 @@ mod metrics;
 mod resume;
 mod upkeep;
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use futures::stream::FuturesUnordered;
-use futures::{StreamExt as _, TryFutureExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use kijabi_base::backoff::{Backoff, Retries};
 use kijabi_base::clock::{self, Instant};
+use kijabi_base::rng;
 use kijabi_base::tasks::Shutdown;
 use kijabi_bucket::Folder;
 use kijabi_source::{Head, Link, Revisions};
@@ -67,6 +69,8 @@ pub struct Archiver {
     folder: Folder,
     options: Options,
     metrics: Metrics,
+    /// As [`Header::writer`].
+    identity: u64,
     /// The last segment, while this archiver writes.
     written: Mutex<Option<Written>>,
     /// A chain, and the horizon for its next segments.
@@ -89,6 +93,8 @@ struct Memory {
     has_rival: bool,
     /// Whether another one went on with a chain that this source does not continue.
     is_stranger: bool,
+    /// Whether another one has archived this source's revisions during this connection.
+    is_covered: bool,
     /// A chain, and a break in it that only its watch has shown.
     broken: Option<(u64, Break)>,
     snapshots: Retries,
@@ -98,7 +104,17 @@ struct Memory {
 impl Archiver {
     /// Touches nothing yet.
     pub fn new(folder: Folder, options: Options, metrics: Metrics) -> Self {
-        Self { folder, options, metrics, written: Mutex::default(), horizon: Mutex::default() }
+        let (host, mut hasher) = (std::fs::read("/proc/sys/kernel/hostname"), DefaultHasher::new());
+        (host.map_err(|_| rng::positive_i64()), &options.source.endpoints).hash(&mut hasher);
+        let identity = hasher.finish();
+        Self {
+            folder,
+            options,
+            metrics,
+            identity,
+            written: Mutex::default(),
+            horizon: Mutex::default(),
+        }
     }
 
     /// Fails unless one endpoint admits it, and the destination can be listed and written.
@@ -142,6 +158,13 @@ impl Archiver {
         let connection = connecting.await.map_err(|_| anyhow!("no answer in time")).flatten();
         let link = Link { url: url.to_owned(), connection: connection.context(url.to_owned())? };
         link.check_rights().await?;
+        // That is how a standby fences the etcd that it has replaced. A Kijabi refuses by itself.
+        if link.status().await?.errors.iter().any(|it| it.contains("CORRUPT")) {
+            ensure!(
+                link.record().await?.is_some(),
+                "{url} is fenced or damaged: it has a CORRUPT alarm"
+            );
+        }
         Ok(link)
     }
 
@@ -151,6 +174,7 @@ impl Archiver {
             quiet_at: None,
             has_rival: false,
             is_stranger: false,
+            is_covered: false,
             broken: None,
             snapshots,
             next_snapshot,
@@ -175,6 +199,7 @@ impl Archiver {
     }
 
     async fn session(&self, url: &str, memory: &mut Memory, stop: &Shutdown) -> anyhow::Result<()> {
+        memory.is_covered = false;
         let opening = async {
             let link = self.connect(url).await?;
             anyhow::Ok(self.open(&link, memory).await?.map(|it| (link, it)))
@@ -183,6 +208,9 @@ impl Archiver {
             opened = opening => opened?,
             () = stop.wait() => None,
         };
+        let is_left =
+            opened.is_none() && !memory.is_covered && stop.wait().now_or_never().is_some();
+        ensure!(!is_left, "it was stopped before it could follow the source");
         let Some((link, (mut draft, revisions))) = opened else { return Ok(()) };
         let ended = follow::run(self, &link, &mut draft, revisions, stop).await;
         if let Some(written) = &*self.written.lock() {
@@ -217,13 +245,13 @@ impl Archiver {
             memory.is_stranger = false;
             self.metrics.note(&tail.header);
         }
-        // Two stores can have the same cluster id, so a live writer counts against any break.
-        if (resumed.is_err() || memory.has_rival) && memory.quiet_at != Some(index.end()) {
-            let continues = resumed.map(drop).is_ok();
-            return self
-                .wait_for_silence(tail.header, index.end(), continues, memory)
-                .await
-                .map(|()| None);
+        // Two stores can have the same cluster id and past, so only silence frees the archive.
+        let Header { writer, written_ms, interval_ms, .. } = tail.header;
+        let may_live = writer != self.identity && clock::wall_ms() < written_ms + 3 * interval_ms;
+        if (may_live || memory.has_rival) && memory.quiet_at != Some(index.end()) {
+            let head = resumed.ok().map(|_| head);
+            self.wait_for_silence(link, head, tail.header, index.end(), memory).await?;
+            return Ok(None);
         }
         match resumed {
             Ok((revisions, first)) => {
@@ -243,12 +271,13 @@ impl Archiver {
     }
 
     /// Waits until the last segment's writer has missed its turn, or a new chain begins. Fails if
-    /// that writer lives, and this source does not `continue` its chain.
+    /// that writer archives another store. `head` is the source's, if that continues the chain.
     async fn wait_for_silence(
         &self,
+        link: &Link,
+        mut head: Option<Head>,
         mut last: Header,
         mut end: u64,
-        continues: bool,
         memory: &mut Memory,
     ) -> anyhow::Result<()> {
         let (mut heard, mut is_told) = (clock::now(), false);
@@ -268,9 +297,14 @@ impl Archiver {
                 }
                 _ => return Ok(()),
             }
-            memory.is_stranger = !continues;
-            ensure!(continues, "another archiver writes another store's revisions there");
-            self.metrics.succeed(&last);
+            let now = link.head().await?;
+            memory.is_stranger = head.is_none() || resume::contradiction(&last, &now).is_some();
+            ensure!(!memory.is_stranger, "another archiver writes another store's revisions there");
+            if head.is_some_and(|it| it.revision <= last.revision) {
+                self.metrics.succeed(&last);
+                head = Some(now);
+                memory.is_covered = true;
+            }
             if !std::mem::replace(&mut is_told, true) {
                 tracing::info!("another archiver writes this archive; waiting until it stops");
             }

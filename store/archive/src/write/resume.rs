@@ -89,6 +89,9 @@ pub(super) async fn check(
     if last.sequence < index.end() {
         return gap(format!("{} is damaged", Segment::name(index.end())));
     }
+    if index.snapshots.keys().any(|it| it.chain == last.chain && it.sequence > last.sequence + 1) {
+        return gap(format!("the segments after {} are missing", Segment::name(last.sequence)));
+    }
     Ok(Ok((revisions, first)))
 }
 
@@ -101,6 +104,7 @@ pub(super) fn first_header(
 ) -> Header {
     let (facts, known) = (&taken.facts, || index.snapshots.keys());
     let sequence = known().map(|it| it.sequence).fold(index.end() + 1, u64::max);
+    let archived_ms = ended.as_ref().map_or(0, |it| it.0.archived_ms);
     let (timeline, horizon, reason) = match ended {
         Some((last, Break::Restored(why))) => (last.timeline + 1, last.horizon, why),
         Some((last, Break::Gap(why))) => {
@@ -111,11 +115,11 @@ pub(super) fn first_header(
                 (last.timeline, last.horizon, why)
             }
         }
-        None if index.segments.is_empty() => (1, sequence, String::new()),
+        None if index.segments.is_empty() && sequence == 1 => (1, sequence, String::new()),
         None => {
             let timeline = known().map(|it| it.timeline).max().unwrap_or(0) + 1;
             let horizon = known().map(|it| it.sequence).fold(sequence, u64::min);
-            (timeline, horizon, "the last segments are damaged".to_owned())
+            (timeline, horizon, "the last segments are damaged or missing".to_owned())
         }
     };
     Header {
@@ -124,6 +128,7 @@ pub(super) fn first_header(
         timeline,
         reason,
         horizon,
+        archived_ms,
         after: facts.revision,
         revision: facts.revision,
         first_row: facts.first_row,

@@ -13,7 +13,7 @@ use kijabi_base::clock;
 
 use super::metrics::Task;
 use super::{Archiver, Written};
-use crate::format::{Header, Segment, Snapshot};
+use crate::format::{Fault, Header, Segment, Snapshot};
 use crate::index::{self, Index};
 use crate::snapshot;
 
@@ -31,10 +31,12 @@ const AGAIN: Backoff = Backoff { min: Duration::from_secs(10), max: Duration::fr
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(600);
 const REMOVALS_IN_FLIGHT_MAX: usize = 8;
 
-/// What reading snapshots back has shown.
+/// What reading files back has shown.
 #[derive(Default)]
 struct Checked {
     damaged: Vec<Snapshot>,
+    /// The last damaged segment.
+    hole: Option<u64>,
     /// The chain's last whole snapshot, and its size.
     newest: Option<(Snapshot, u64)>,
 }
@@ -45,14 +47,13 @@ impl Checked {
         if !self.damaged.contains(&it)
             && let Err(fault) = snapshot::unpack(folder, &it, work_dir, std::io::sink()).await?
         {
-            tracing::error!("{} {fault}", folder.location().join(&it.name()));
-            archiver.metrics.note_gap();
+            report_damage(archiver, &it.name(), &fault);
             self.damaged.push(it);
         }
         Ok(!self.damaged.contains(&it))
     }
 
-    /// Reads the snapshot that a restore of the last moment needs, once for each start.
+    /// Reads what a restore of the last moment needs, after a start and after each snapshot.
     async fn check_newest(
         &mut self,
         archiver: &Archiver,
@@ -60,13 +61,28 @@ impl Checked {
         last: &Header,
     ) -> anyhow::Result<()> {
         for (it, bytes) in index.snapshots.iter().rev().filter(|it| it.0.chain == last.chain) {
-            if self.newest == Some((*it, *bytes)) || self.is_whole(archiver, *it).await? {
-                self.newest = Some((*it, *bytes));
+            if self.newest == Some((*it, *bytes)) {
                 break;
             }
+            if !self.is_whole(archiver, *it).await? {
+                continue;
+            }
+            for (sequence, _) in index.segments.range(it.sequence..) {
+                if let Err(fault) = index::read(&archiver.folder, *sequence).await? {
+                    report_damage(archiver, &Segment::name(*sequence), &fault);
+                    self.hole = Some(*sequence);
+                }
+            }
+            self.newest = Some((*it, *bytes));
+            break;
         }
         Ok(())
     }
+}
+
+fn report_damage(archiver: &Archiver, name: &str, fault: &Fault) {
+    tracing::error!("{} {fault}", archiver.folder.location().join(name));
+    archiver.metrics.note_gap();
 }
 
 pub(super) async fn run(archiver: &Archiver) -> Infallible {
@@ -93,6 +109,7 @@ pub(super) async fn run(archiver: &Archiver) -> Infallible {
         let pruned = prune(archiver, &index, &written.header, &mut checked).await;
         archiver.metrics.report(Task::Pruning, pruned.as_ref().err());
         index.snapshots.retain(|it, _| !checked.damaged.contains(it));
+        index.segments.retain(|it, _| checked.hole != Some(*it));
         if !is_snapshot_due(&index, &written.header, archiver.options.keep) {
             archiver.metrics.report(Task::Snapshots, None);
         } else if clock::now() < next_snapshot {
@@ -161,17 +178,9 @@ async fn take_snapshot(archiver: &Archiver, before: &Written) -> anyhow::Result<
     Ok(took)
 }
 
-/// The snapshots from which the whole window can be restored, the newest first. The time in which no
-/// archiver ran does not count, nor does a clock that has jumped ahead.
-fn before_window(index: &Index, last: &Header, keep: Duration) -> Vec<Snapshot> {
-    let keep_ms = keep.as_millis() as u64;
-    let is_before = |it: &&Snapshot| {
-        let later = index.segments.range(it.sequence..).count().saturating_sub(1) as u64;
-        it.sequence > last.horizon
-            && last.until.asked_ms.saturating_sub(it.time_ms) >= keep_ms
-            && later.saturating_mul(last.interval_ms) >= keep_ms
-    };
-    index.snapshots.keys().rev().filter(is_before).copied().collect()
+/// Whether the whole window can be restored from the snapshot whose segment is `first`.
+fn is_before_window(first: &Header, last: &Header, keep: Duration) -> bool {
+    Duration::from_millis(last.archived_ms.saturating_sub(first.archived_ms)) >= keep
 }
 
 async fn prune(
@@ -182,10 +191,15 @@ async fn prune(
 ) -> anyhow::Result<()> {
     let (folder, options) = (&archiver.folder, &archiver.options);
     checked.damaged.retain(|it| index.snapshots.contains_key(it));
-    for base in before_window(index, last, options.keep) {
+    let is_old = |it: &&Snapshot| {
+        it.sequence > last.horizon
+            && Duration::from_millis(last.until.asked_ms.saturating_sub(it.time_ms)) >= options.keep
+    };
+    for base in index.snapshots.keys().rev().filter(is_old).copied().collect::<Vec<_>>() {
         let first = index::read(folder, base.sequence).await?;
-        if first.is_ok_and(|it| it.header.chain == base.chain)
-            && checked.is_whole(archiver, base).await?
+        if first.is_ok_and(|it| {
+            it.header.chain == base.chain && is_before_window(&it.header, last, options.keep)
+        }) && checked.is_whole(archiver, base).await?
         {
             *archiver.horizon.lock() = (last.chain, base.sequence);
             break;
@@ -250,15 +264,15 @@ mod tests {
 
     #[test]
     fn the_window_is_archived_time() {
-        let (index, mut last) = archive(130, &[1, 30, 70, 71, 120]);
-        let bases = |last: &Header| {
-            before_window(&index, last, HOUR).iter().map(|it| it.sequence).collect::<Vec<_>>()
+        let (first, mut last) = (Header::default(), Header::default());
+        let mut write = |segments: u64, after_ms: u64, interval_ms: u64| {
+            (0..segments).for_each(|_| last.stamp(last.written_ms + after_ms, interval_ms));
+            is_before_window(&first, &last, HOUR)
         };
-        assert_eq!(bases(&last), [70, 30]);
-        last.until.asked_ms *= 1_000;
-        assert_eq!(bases(&last), [70, 30], "after a long stop, or with a wrong clock");
-        last.until.asked_ms = 100 * 60_000;
-        assert_eq!(bases(&last), [30], "segments were full before their time");
+        assert!(!write(50, 60_000, 60_000));
+        assert!(!write(100, 1_000, 60_000), "segments were full before their time");
+        assert!(!write(1, 1 << 30, 600_000), "after a long stop, with a longer interval");
+        assert!(write(1, 600_000, 600_000));
     }
 
     #[test]

@@ -68,7 +68,7 @@ pub fn run(args: flags::Archive) -> anyhow::Result<()> {
         }
         tokio::select! {
             checked = archiver.check() => checked?,
-            () = stop.wait() => return Ok(()),
+            () = stop.wait() => anyhow::bail!("it was stopped before it had archived anything"),
         }
         tokio::join!(archiver.run(&stop), join_all(servers));
         match metrics.unwritten() {
