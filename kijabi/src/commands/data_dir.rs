@@ -44,13 +44,12 @@ fn used_by(command: &Command) -> Option<(&Path, Purpose)> {
         Command::UpgradeTask(args) => (&args.data, Machine),
         Command::UpgradeGuard(args) => (&args.data, Machine),
         Command::Certs(Certs::RotateCa(args)) => (&args.data, Machine),
-        Command::Backup(Backup::Cluster(args)) => (&args.data, Machine),
+        Command::Backup(command) => return used_by_backup(command),
         Command::SecretsEncrypt(
             SecretsEncrypt::Enable(args) | SecretsEncrypt::RotateKeys(args),
         ) => (&args.data, Machine),
         Command::Certs(Certs::Renew { data, .. })
-        | Command::SecretsEncrypt(SecretsEncrypt::Status(data))
-        | Command::Backup(Backup::Unschedule(data)) => (data, Machine),
+        | Command::SecretsEncrypt(SecretsEncrypt::Status(data)) => (data, Machine),
         Command::Token(
             Token::Create { data, .. } | Token::List { data } | Token::Delete { data, .. },
         )
@@ -62,23 +61,12 @@ fn used_by(command: &Command) -> Option<(&Path, Purpose)> {
         Command::Kubeconfig(args) => (&args.data, Files),
         Command::DemoImage(args) if args.output.is_none() => (&args.data, Files),
         Command::Agent(args) if args.hollow == 0 => return Some((&args.data_dir, Purpose::Agent)),
-        Command::Backup(Backup::Restore(args)) => {
-            return Some((args.target.data_dir.as_ref()?, Store));
-        }
         Command::Import(args) => return Some((args.target.data_dir.as_ref()?, Store)),
         Command::Export(args) => return Some((args.data_dir.as_ref()?, Store)),
         Command::Down(args) => (&args.data, Purpose::Remove),
         Command::Reset(args) => (&args.data, Purpose::Remove),
         Command::Agent(_)
         | Command::Apiserver(_)
-        | Command::Backup(
-            Backup::Save(_)
-            | Backup::Archive(_)
-            | Backup::Deletions(_)
-            | Backup::Status(_)
-            | Backup::Hash(_)
-            | Backup::Drill(_),
-        )
         | Command::Bench(_)
         | Command::BenchDns(_)
         | Command::Certs(Certs::CertificateKey)
@@ -104,6 +92,20 @@ fn used_by(command: &Command) -> Option<(&Path, Purpose)> {
         | Command::Version => return None,
     };
     Some((&data.data_dir, purpose))
+}
+
+fn used_by_backup(command: &Backup) -> Option<(&Path, Purpose)> {
+    match command {
+        Backup::Cluster(args) => Some((&args.data.data_dir, Machine)),
+        Backup::Unschedule(data) => Some((&data.data_dir, Machine)),
+        Backup::Restore(args) => Some((args.target.data_dir.as_ref()?, Store)),
+        Backup::Save(_)
+        | Backup::Archive(_)
+        | Backup::Deletions(_)
+        | Backup::Status(_)
+        | Backup::Hash(_)
+        | Backup::Drill(_) => None,
+    }
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use crate::error::Error;
 use crate::id::LeaseId;
 use crate::lease::Leases;
 use crate::meta;
-use crate::mvcc::{KeyRange, Mvcc, PreviousPlan, RangePlan, Row};
+use crate::mvcc::{KeyRange, KeySize, Mvcc, PreviousPlan, RangePlan, Row};
 use crate::outcome::{CompactStep, CompactionBegun, RevisionEvents};
 use crate::state::{StateBatch, StateError, StateReader, Table};
 use crate::txn::TxnPlan;
@@ -158,6 +158,16 @@ impl Machine {
     /// A job that evicts the cached records that were not read since the last one. It needs no lock.
     pub fn cache_eviction(&self) -> impl FnOnce() + use<> {
         self.mvcc.cache_eviction()
+    }
+
+    /// Visits the keys from `from` on in their order, deleted ones too, until `visit` breaks.
+    #[doc(hidden)]
+    pub fn visit_sizes(
+        &self,
+        from: &[u8],
+        visit: impl FnMut(&[u8], KeySize) -> std::ops::ControlFlow<()>,
+    ) {
+        self.mvcc.visit_sizes(from, |key| self.leases.of_key(key).0, visit);
     }
 
     /// Plans a range read at the current or the requested revision.

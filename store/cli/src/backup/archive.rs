@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::flags::{self, Format};
 use super::print;
 use crate::kv::cell;
-use crate::output::say;
+use crate::output::{say, size};
 use crate::runtime;
 
 /// For what comes from a bucket. `/tmp` may be in memory.
@@ -74,8 +74,7 @@ pub(super) fn status(location: &Location, format: Format) -> anyhow::Result<()> 
     if format != Format::Json {
         report.gaps.iter().for_each(|it| say(format_args!("gap: {it}")));
         report.faults.iter().for_each(|it| say(format_args!("fault: {it}")));
-        let (snapshots, segments, size) =
-            (report.snapshots, report.segments, print::size(report.bytes));
+        let (snapshots, segments, size) = (report.snapshots, report.segments, size(report.bytes));
         say(format_args!("checked {snapshots} snapshots and {segments} segments, {size}"));
     }
     ensure!(report.faults.is_empty(), "the archive is damaged: {}", report.faults[0]);

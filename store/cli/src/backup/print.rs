@@ -7,6 +7,7 @@ use anyhow::Context as _;
 use kijabi_server::backup::{EndpointHash, FileStatus, Restored};
 
 use super::flags::Format;
+use crate::output::size;
 
 pub(super) fn status(status: &FileStatus, format: Format) -> anyhow::Result<()> {
     let row = vec![
@@ -87,34 +88,9 @@ fn table(heads: &[&str], rows: &[Vec<String>]) -> String {
     format!("{line}{}{line}{body}{line}", row(&heads))
 }
 
-/// Formats bytes in decimal units, with one decimal place below ten.
-pub(crate) fn size(bytes: u64) -> String {
-    const UNITS: [&str; 6] = ["B", "kB", "MB", "GB", "TB", "PB"];
-    if bytes < 10 {
-        return format!("{bytes} B");
-    }
-    let (mut value, mut unit) = (bytes as f64, 0);
-    while value >= 1000.0 && unit + 1 < UNITS.len() {
-        value /= 1000.0;
-        unit += 1;
-    }
-    let value = (value * 10.0 + 0.5).floor() / 10.0;
-    let digits = usize::from(value < 10.0);
-    format!("{value:.digits$} {}", UNITS[unit])
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn sizes_are_etcdutls() {
-        for (bytes, expected) in
-            [(0, "0 B"), (20_480, "20 kB"), (1_253_376, "1.3 MB"), (999, "999 B"), (9_960, "10 kB")]
-        {
-            assert_eq!(size(bytes), expected);
-        }
-    }
 
     #[test]
     fn tables_are_as_wide_as_their_widest_cell() {

@@ -15,7 +15,7 @@ use tonic::Code;
 use super::connect::{check_root, plain};
 use super::flags::{Format, Groups, Kv};
 use super::print;
-use crate::backup::print::size;
+use crate::output::size;
 
 const ROWS_MAX: usize = 100_000;
 /// A page of etcd's keys begins small, and grows while it stays below the target.

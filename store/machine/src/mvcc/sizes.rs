@@ -8,7 +8,7 @@ use prost::encoding::encoded_len_varint;
 
 use super::key_index::Current;
 use super::key_range::KeyRange;
-use crate::machine::Machine;
+use super::store::Mvcc;
 
 /// What one key takes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,15 +22,15 @@ pub struct KeySize {
     pub old_bytes: u64,
 }
 
-impl Machine {
-    /// Visits the keys from `from` on in their order, deleted ones too, until `visit` breaks.
-    #[doc(hidden)]
-    pub fn visit_sizes(
+impl Mvcc {
+    /// See [`crate::Machine::visit_sizes`].
+    pub(crate) fn visit_sizes(
         &self,
         from: &[u8],
+        lease_of: impl Fn(&[u8]) -> i64,
         mut visit: impl FnMut(&[u8], KeySize) -> ControlFlow<()>,
     ) {
-        self.mvcc.index.visit_changed(KeyRange::Between { from, to: None }, 0, |entry| {
+        self.index.visit_changed(KeyRange::Between { from, to: None }, 0, |entry| {
             let (mut size, mut last) = (KeySize::default(), 0);
             for bytes in entry.record_sizes() {
                 (size.old_revisions, size.old_bytes) =
@@ -40,7 +40,7 @@ impl Machine {
             if let Some(current) = entry.current() {
                 (size.old_revisions, size.old_bytes) =
                     (size.old_revisions - 1, size.old_bytes - last);
-                let lease = self.leases.of_key(&entry.key).0;
+                let lease = lease_of(&entry.key);
                 size.bytes = Some(pair_bytes(entry.key.len() as u64, last, current, lease));
             }
             visit(&entry.key, size)

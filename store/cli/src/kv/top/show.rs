@@ -7,9 +7,9 @@ use kijabi_proto::usage::{ClientTraffic, Counts};
 use serde_json::{Value, json};
 
 use super::Sample;
-use crate::backup::print::size;
 use crate::kv::flags::{Format, Top};
 use crate::kv::print::{self, cell};
+use crate::output::size;
 
 const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J";
 

@@ -1,6 +1,6 @@
 //! Who uses a member, for `kijabi kv top`.
 //!
-//! Calls are counted only while an operator has a [`Sample`] open; otherwise a call costs one load.
+//! Calls are counted only while an operator has a sample open; otherwise a call costs one load.
 //! [`Grouping`] and [`Busiest`] are public for the commands, and no stable interface.
 
 mod busiest;
