@@ -35,6 +35,7 @@ fn a_seed_replays_to_the_same_trace() {
 }
 
 #[test]
+#[ignore = "a minute of simulation: make prove"]
 fn late_caches_and_lost_requests_mislead_no_controller() {
     // An eviction before its pod is seen, a pod's lost condition, a detach from a new Node.
     for seed in ["71", "177", "215"] {
