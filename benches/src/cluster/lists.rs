@@ -226,6 +226,7 @@ async fn waits_ms(client: Client, done: Shutdown) -> anyhow::Result<Vec<f64>> {
 
 fn definition() -> Value {
     let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+    let column = json!({"name": "High", "type": "integer", "jsonPath": ".summary.high"});
     json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": {"name": "reports.bench.example"},
@@ -234,6 +235,7 @@ fn definition() -> Value {
             "names": {"kind": "Report", "plural": "reports"},
             "versions": [{
                 "name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema},
+                "additionalPrinterColumns": [column],
             }],
         },
     })
@@ -247,7 +249,8 @@ fn report() -> Value {
             "title": "a short description of the weakness", "source": {"name": "distribution"}})
     };
     let findings: Value = (0..200).map(finding).collect();
-    json!({"apiVersion": "bench.example/v1", "kind": "Report", "findings": findings})
+    json!({"apiVersion": "bench.example/v1", "kind": "Report", "findings": findings,
+        "summary": {"high": 200}})
 }
 
 /// Half of its size will be managed fields.

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::conversion::Conversion;
 use super::schema::Schema;
 use super::{Column, Custom, Scale, VersionSchema, names, path};
+use crate::codec::excerpt::Fields;
 use crate::kind::{Kind, by_priority};
 use crate::kinds::binding::Binding;
 use crate::kinds::customresourcedefinition::status;
@@ -83,13 +84,15 @@ fn kind(
     let subresources = source.get_or_null("subresources");
     let (has_status, has_scale) = (subresources.has("status"), subresources.has("scale"));
     let is_terminating = is_terminating(definition);
+    let columns = columns(source);
     let custom = Custom {
         version: version.clone(),
         stored: stored.clone(),
         list_kind: accepted.text("listKind").into(),
         has_status,
         scale: has_scale.then(|| scale(subresources.get_or_null("scale"))),
-        columns: columns(source),
+        row_fields: Arc::new(row_fields(&columns)),
+        columns,
         selectable: selectable([source])?,
         indexed: selectable(spec.list("versions"))?,
         is_terminating,
@@ -167,6 +170,18 @@ fn columns(version: &Value) -> Vec<Column> {
         })
     };
     sources.iter().map_while(column).collect()
+}
+
+fn row_fields(columns: &[Column]) -> Fields {
+    let mut fields = Fields::default();
+    // It decides whose defaults apply.
+    fields.insert(["apiVersion"]);
+    for column in columns {
+        if path::leading_names(&column.path).next() != Some("metadata") {
+            fields.insert(path::leading_names(&column.path));
+        }
+    }
+    fields
 }
 
 /// The text of the `Warning` header of a deprecated version.

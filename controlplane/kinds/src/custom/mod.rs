@@ -22,6 +22,7 @@ use jiff::Timestamp;
 pub(crate) use kijabi_model::structural::{self as schema, format};
 use serde_json::{Value, json};
 
+use crate::codec::excerpt::Fields;
 use crate::field::{FieldError, Reason};
 use crate::kind::Strategy;
 use crate::kinds::look::{EditFields as _, Look as _, bump_generation_if};
@@ -42,6 +43,7 @@ pub struct Custom {
     has_status: bool,
     scale: Option<Scale>,
     columns: Vec<Column>,
+    row_fields: Arc<Fields>,
     /// The `selectableFields` of this version.
     selectable: Vec<&'static str>,
     /// The selectable fields of all versions, which the watch cache keeps.
@@ -119,6 +121,11 @@ impl Custom {
     /// The scale subresource, if it is enabled.
     pub fn scale(&self) -> Option<&Scale> {
         self.scale.as_ref()
+    }
+
+    /// What a Table row needs of a stored object, besides its metadata.
+    pub fn row_fields(&self) -> &Arc<Fields> {
+        &self.row_fields
     }
 
     /// The `columnDefinitions` of a Table response.

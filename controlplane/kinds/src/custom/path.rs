@@ -127,6 +127,14 @@ fn constant(text: &str) -> Option<Value> {
     quoted(text).map(Value::String).or_else(|| serde_json::from_str(text).ok())
 }
 
+/// The field names before the first index, wildcard or filter.
+pub(super) fn leading_names(path: &[Segment]) -> impl Iterator<Item = &str> {
+    path.iter().map_while(|segment| match segment {
+        Segment::Field(name) => Some(name.as_str()),
+        _ => None,
+    })
+}
+
 /// The first value at a path.
 pub(super) fn first<'a>(value: &'a Value, parts: &[Segment]) -> Option<&'a Value> {
     let Some((part, rest)) = parts.split_first() else { return Some(value) };

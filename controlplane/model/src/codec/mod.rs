@@ -3,6 +3,7 @@
 //! A decoded object is in *normal form*, as after a round trip through its Go type: it has `kind`,
 //! `apiVersion` and every field that Go always writes. Strategies rely on this.
 
+pub mod excerpt;
 pub mod fold;
 mod in_place;
 pub mod json;

@@ -3,10 +3,12 @@
 //! These differ in `resourceVersion`, `managedFields`, `kind` and `apiVersion`. The encoder notes
 //! where those are, so each form is a few slices of the same bytes.
 
+use std::borrow::Cow;
 use std::io::Write as _;
 use std::ops::Range;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
+use kijabi_meta::codec::excerpt::Fields;
 use kijabi_meta::codec::fold::Fold;
 use kijabi_meta::codec::plain;
 use serde_json::Value;
@@ -15,6 +17,8 @@ use super::Revision;
 use crate::base::limits::TYPICAL_OBJECT_BYTES;
 
 const VERSION: &str = "resourceVersion";
+/// An excerpt is kept if the object is at least this many times as large.
+const EXCERPT_RATIO_MIN: usize = 4;
 const TYPE_FIELDS: [&str; 2] = ["kind", "apiVersion"];
 
 /// Whether a response includes `metadata.managedFields` (KEP-5958).
@@ -39,6 +43,13 @@ pub struct EncodedObject {
     /// The `resourceVersion` member, without a comma.
     version: Range<usize>,
     reduced: OnceLock<Box<Self>>,
+    excerpt: OnceLock<Box<Excerpt>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Excerpt {
+    fields: Arc<Fields>,
+    json: Box<[u8]>,
 }
 
 impl EncodedObject {
@@ -90,6 +101,7 @@ impl EncodedObject {
             managed,
             version,
             reduced: OnceLock::new(),
+            excerpt: OnceLock::new(),
         }
     }
 
@@ -105,6 +117,7 @@ impl EncodedObject {
             managed: self.managed.clone(),
             version: start..start + member.len(),
             reduced: OnceLock::new(),
+            excerpt: OnceLock::new(),
         }
     }
 
@@ -117,12 +130,26 @@ impl EncodedObject {
             managed: self.managed.clone(),
             version: self.version.clone(),
             reduced: OnceLock::new(),
+            excerpt: OnceLock::new(),
         }
     }
 
     /// The same object with fewer fields, which `reduce` makes on the first call.
     pub(crate) fn reduced(&self, reduce: impl FnOnce() -> Self) -> &Self {
         self.reduced.get_or_init(|| Box::new(reduce()))
+    }
+
+    /// The JSON of only `fields`. The first small one is kept for the next call.
+    pub(crate) fn excerpt(&self, fields: &Arc<Fields>) -> Cow<'_, [u8]> {
+        if let Some(kept) = self.excerpt.get().filter(|kept| kept.fields == *fields) {
+            return Cow::Borrowed(&kept.json);
+        }
+        let json = fields.excerpt(&self.bytes).expect("it was encoded from a JSON value");
+        if json.len() * EXCERPT_RATIO_MIN <= self.bytes.len() {
+            self.excerpt
+                .get_or_init(|| Box::new(Excerpt { fields: fields.clone(), json: json[..].into() }));
+        }
+        Cow::Owned(json)
     }
 
     /// The whole document.

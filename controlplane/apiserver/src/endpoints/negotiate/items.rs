@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::backend::cache::{Entry, Listing};
 use crate::backend::objects::served;
 use crate::backend::registry::Registry;
-use crate::backend::storage::EncodedObject;
+use crate::backend::storage::{EncodedObject, ManagedFields, parse};
 use crate::base::limits::{CONVERSION_BATCH_BYTES, LIST_PIECE_BYTES};
 use crate::base::status::ApiError;
 
@@ -80,6 +80,17 @@ impl Item {
             Self::Stored(entry) => served(kind, entry.object()),
             Self::Served(object) => object,
         }
+    }
+
+    /// Like `into_object`, but a custom resource has only its metadata and what its columns show.
+    pub(super) fn into_row_object(self, kind: &Kind) -> Value {
+        let (Some(custom), Self::Stored(entry)) = (&kind.custom, &self) else {
+            return self.into_object(kind);
+        };
+        let read = |json: &[u8]| parse(json).expect("it was encoded from a JSON value");
+        let mut object = read(&entry.encoded.excerpt(custom.row_fields()));
+        object["metadata"] = read(entry.encoded.metadata(ManagedFields::Keep)[0]);
+        served(kind, object)
     }
 
     /// The cached encoding, if its metadata is that of the served object. A custom kind's schema

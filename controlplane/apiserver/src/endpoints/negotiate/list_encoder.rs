@@ -12,6 +12,7 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use serde_json::{Map, Value, json};
 
 use super::items::Item;
+use super::table::IncludeObject;
 use super::{Format, Output, Shape, partial_metadata, table};
 use crate::backend::storage::{Revision, parse};
 use crate::base::status::ApiError;
@@ -172,7 +173,13 @@ impl ListEncoder {
     fn value(&self, kind: &Kind, item: Item) -> Value {
         let output = &self.output;
         match output.form.shape {
-            Shape::Table(version) => table::row(kind, version, output, &item.into_object(kind)),
+            Shape::Table(version) => {
+                let object = match output.include {
+                    IncludeObject::Object => item.into_object(kind),
+                    IncludeObject::Metadata | IncludeObject::None => item.into_row_object(kind),
+                };
+                table::row(kind, version, output, &object)
+            }
             Shape::MetadataList(version) | Shape::Metadata(version) => {
                 let Some(encoded) = item.with_served_metadata(kind) else {
                     return output.trimmed(partial_metadata(&item.into_object(kind), version));
