@@ -17,7 +17,7 @@ use crate::base::loopback::Loopback;
 use crate::base::status::ApiError;
 use crate::base::user::User;
 use crate::base::version::version_at;
-use crate::config::Ipv4Cidr;
+use crate::config::{Config, Ipv4Cidr, ServiceRanges};
 use crate::controllers::allocate::Ranges;
 use crate::controllers::bootstrap::Bootstrap;
 use crate::endpoints::aggregation::{Aggregation, PROXY_NAME, Published};
@@ -26,6 +26,7 @@ use crate::endpoints::nodes::Nodes;
 use crate::pki::{FrontProxy, Pki};
 use crate::security::authz::Authorizer;
 use crate::security::impersonation::impersonate_for;
+use crate::serve::apiserver::{ApiServer, StartError};
 
 impl Bootstrap {
     #[doc(hidden)]
@@ -121,4 +122,11 @@ pub async fn impersonate(
     headers: &mut HeaderMap,
 ) -> Result<User, ApiError> {
     impersonate_for(authorizer, user, headers, None).await
+}
+
+impl ApiServer {
+    #[doc(hidden)]
+    pub async fn start_with(config: Config, ranges: ServiceRanges) -> Result<Self, StartError> {
+        Self::start_at(config, ranges, None).await
+    }
 }

@@ -94,7 +94,7 @@ impl<'a> Check<'a> {
         node: Option<&Node>,
     ) -> Result<(), Refusal> {
         if self.barred.is_some() {
-            return Err(Refusal::final_(Plugin::VolumeBinding, Reason::NoVolume));
+            return Err(Refusal::unresolvable(Plugin::VolumeBinding, Reason::NoVolume));
         }
         let view = View { pod: self.pod, cluster, imagined: node.map(|node| (slot, node)) };
         let is_eligible = self.eligible.has(slot);

@@ -171,7 +171,7 @@ impl Refusal {
     }
 
     /// `UnschedulableAndUnresolvable`: preemption cannot help.
-    pub fn final_(plugin: Plugin, reason: Reason) -> Self {
+    pub fn unresolvable(plugin: Plugin, reason: Reason) -> Self {
         Self { plugin, reason, resolvable: false }
     }
 }

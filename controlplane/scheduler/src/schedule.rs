@@ -123,7 +123,7 @@ fn accept(
 ) -> Result<(), Refusal> {
     check.node(cluster, slot)?;
     if advice.is_some_and(|advice| !advice.feasible.contains_key(&cluster.node(slot).name)) {
-        return Err(Refusal::final_(Plugin::Extender, Reason::Extender));
+        return Err(Refusal::unresolvable(Plugin::Extender, Reason::Extender));
     }
     Ok(())
 }

@@ -19,6 +19,7 @@ mod limits;
 mod objects;
 mod resources;
 mod session;
+mod suggested;
 mod terminal;
 mod times;
 mod trace;

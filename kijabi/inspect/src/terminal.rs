@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 use clap::ColorChoice;
 use serde::Serialize;
 
-use crate::cli::{Connection, Display};
+use crate::cli::Display;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Tone {
@@ -55,18 +55,6 @@ pub(crate) fn quoted(word: &str) -> String {
     } else {
         format!("'{}'", word.replace('\'', r"'\''"))
     }
-}
-
-/// Adds the user's connection flags to the commands suggested in `text`.
-pub(crate) fn with_connection_flags(text: &str, at: &Connection) -> String {
-    let file = at.kubeconfig.as_ref().map(|it| it.display().to_string());
-    let flags = [("kubeconfig", file), ("context", at.context.clone())];
-    let flags =
-        flags.map(|(flag, it)| it.map_or(String::new(), |it| format!("--{flag} {} ", quoted(&it))));
-    let commands = ["kijabi undo ", "kijabi why ", "kijabi history ", ": kubectl ", "& kubectl "];
-    commands
-        .iter()
-        .fold(text.into(), |text, it| text.replace(it, &format!("{it}{}", flags.concat())))
 }
 
 /// Text for standard output, collected until [`Screen::flush`].

@@ -6,6 +6,8 @@ use jiff::fmt::{rfc2822, strtime};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Span, Timestamp, Zoned};
 
+use crate::suggested::UNDO;
+
 const WEEKDAYS: [&str; 7] =
     ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 const DATES: [&str; 7] =
@@ -145,7 +147,7 @@ pub(crate) fn show_zoned(time: Timestamp) -> String {
 
 /// The command that puts a namespace back as it was.
 pub(crate) fn rewind_command(namespace: &str, time: Timestamp) -> String {
-    format!("kijabi undo -n {namespace} --to {time:.3}")
+    format!("{UNDO} -n {namespace} --to {time:.3}")
 }
 
 /// A duration in its two largest units.

@@ -160,21 +160,21 @@ impl Balancer {
     }
 
     async fn accept(self, listener: Arc<TcpListener>) {
-        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
-            if places.available_permits() == 0 {
+            if permits.available_permits() == 0 {
                 tracing::warn!(
                     limit = CONNECTIONS_MAX,
                     "too many local API connections; new ones wait"
                 );
             }
-            let Ok(index) = places.clone().acquire_owned().await else { return };
+            let Ok(permit) = permits.clone().acquire_owned().await else { return };
             match listener.accept().await {
                 Ok((client, _)) => {
                     let balancer = self.clone();
                     tasks::detach("api-connection", async move {
                         balancer.proxy(client).await;
-                        drop(index);
+                        drop(permit);
                     });
                 }
                 Err(error) => {

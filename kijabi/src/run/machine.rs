@@ -100,7 +100,7 @@ async fn serve(data: PathBuf, mut settings: Settings, leave: Shutdown) -> anyhow
         asked.wait().await;
         dog.dismiss();
     });
-    let lasting = Persistent { local, upgrades: receiver::handler(&data, leave.clone()) };
+    let persistent = Persistent { local, upgrades: receiver::handler(&data, leave.clone()) };
     let ended = loop {
         let prepared = async {
             address::settle(&data, &mut settings).await?;
@@ -122,8 +122,8 @@ async fn serve(data: PathBuf, mut settings: Settings, leave: Shutdown) -> anyhow
         // The store and the API server serve other machines, too: no role here may stop them.
         let on_error = if plane.is_some() { OnError::Restart } else { OnError::Return };
         let ended = Assembly::run(on_error, &term, async |roles| match plane {
-            Some(plane) => control_plane(&usable, plane, &data, &lasting, roles).await,
-            None => worker(&usable, &data, &lasting, roles).await,
+            Some(plane) => control_plane(&usable, plane, &data, &persistent, roles).await,
+            None => worker(&usable, &data, &persistent, roles).await,
         });
         let ended = tokio::select! {
             ended = ended => ended,
@@ -157,7 +157,7 @@ async fn control_plane(
     settings: &Settings,
     plane: &ControlPlane,
     data: &Path,
-    lasting: &Persistent,
+    persistent: &Persistent,
     roles: &Assembly,
 ) -> anyhow::Result<()> {
     let (pki, term) = (data.join(layout::PKI_DIR), roles.stopping());
@@ -199,7 +199,7 @@ async fn control_plane(
         let api = roles.start_api(config, settings.cluster.service_ranges()?, None).await?;
         tokio::select! {
             ended = ended => ended,
-            ended = with_api(settings, data, lasting, api, roles) => ended,
+            ended = with_api(settings, data, persistent, api, roles) => ended,
         }
     };
     tokio::select! {
@@ -229,7 +229,7 @@ async fn may_serve(data: &Path, settings: &Settings) -> anyhow::Result<()> {
 async fn with_api(
     settings: &Settings,
     data: &Path,
-    lasting: &Persistent,
+    persistent: &Persistent,
     api: &kijabi_apiserver::ApiServer,
     roles: &Assembly,
 ) -> anyhow::Result<()> {
@@ -239,7 +239,7 @@ async fn with_api(
         settings.admin_kubeconfig(&pki)?.as_bytes(),
     )?;
     let via_local =
-        pki.admin_kubeconfig_via(lasting.local.local_addr().context("a bound socket")?)?;
+        pki.admin_kubeconfig_via(persistent.local.local_addr().context("a bound socket")?)?;
     write_private(&data.join(LOCAL_KUBECONFIG), via_local.as_bytes())?;
     let own = SocketAddr::new(settings.node_ip, api.local_addr().port());
     let servers = Servers::new(data, Some(own), &settings.node_name);
@@ -247,9 +247,9 @@ async fn with_api(
     let others = known.iter().copied().filter(|server| *server != own).collect();
     chores::check_skew(others, pki.ca_pem().to_owned(), true, roles.stopping());
     let balancer =
-        Balancer::start(lasting.local.clone(), known, pki.ca_pem(), roles.api_stopped())?;
+        Balancer::start(persistent.local.clone(), known, pki.ca_pem(), roles.api_stopped())?;
     let via = (balancer, servers);
-    let admin = start_control_plane_clients(settings, data, &pki, via, lasting, roles).await?;
+    let admin = start_control_plane_clients(settings, data, &pki, via, persistent, roles).await?;
     tokio::select! {
         () = turn::for_renewal(data, settings) => Ok(()),
         () = address::changed(data, settings) => Ok(()),
@@ -267,7 +267,7 @@ async fn start_control_plane_clients(
     data: &Path,
     pki: &Pki,
     (balancer, servers): (Balancer, Servers),
-    lasting: &Persistent,
+    persistent: &Persistent,
     roles: &Assembly,
 ) -> anyhow::Result<kube::Client> {
     let (address, stop) = (balancer.address(), roles.stopping());
@@ -330,7 +330,7 @@ async fn start_control_plane_clients(
     let files = NodeIdentity::new(data);
     files.put_serving(&serving.cert_pem, &serving.key_pem, pki.ca_pem())?;
     chores::follow_certificates(data, stop);
-    start_agent(settings, data, node, &files, lasting, roles)?;
+    start_agent(settings, data, node, &files, persistent, roles)?;
     Ok(admin)
 }
 
@@ -338,7 +338,7 @@ async fn start_control_plane_clients(
 async fn worker(
     settings: &Settings,
     data: &Path,
-    lasting: &Persistent,
+    persistent: &Persistent,
     roles: &Assembly,
 ) -> anyhow::Result<()> {
     store_marker::check_worker(data)?;
@@ -348,7 +348,7 @@ async fn worker(
     let known = servers.known(&settings.api_servers);
     let stop = roles.stopping();
     chores::check_skew(known.clone(), ca_pem.clone(), false, stop);
-    let balancer = Balancer::start(lasting.local.clone(), known, &ca_pem, roles.api_stopped())?;
+    let balancer = Balancer::start(persistent.local.clone(), known, &ca_pem, roles.api_stopped())?;
     let mut hints = std::pin::pin!(moved::take_hints(data, settings, &ca_pem, &balancer));
     let mut rerouted = std::pin::pin!(async {
         tokio::select! {
@@ -368,7 +368,7 @@ async fn worker(
     chores::follow_masters(data, node.clone(), stop);
     chores::follow_servers(servers.clone(), node.clone(), balancer.clone(), stop);
     chores::follow_certificates(data, stop);
-    start_agent(settings, data, node.clone(), &files, lasting, roles)?;
+    start_agent(settings, data, node.clone(), &files, persistent, roles)?;
     tokio::select! {
         () = restored::node_is_lost(&node, &settings.node_name) => Ok(()),
         reason = cloned_node::watch(data, settings, &node) => Err(reason),
@@ -386,7 +386,7 @@ fn start_agent(
     data: &Path,
     client: kube::Client,
     files: &NodeIdentity,
-    lasting: &Persistent,
+    persistent: &Persistent,
     roles: &Assembly,
 ) -> anyhow::Result<()> {
     let folder = data.join(layout::AGENT_DIR);
@@ -417,7 +417,7 @@ fn start_agent(
     (add_ons.settings, add_ons.masquerades_ipv6) = (given.kubelet, given.ipv6_masquerade);
     add_ons.cloud = settings.cloud.clone();
     add_ons.second_node_ip = settings.addresses().second();
-    let admin = report::handler(data, settings, archiver::problem, lasting.upgrades.clone());
+    let admin = report::handler(data, settings, archiver::problem, persistent.upgrades.clone());
     roles.start_agent(config, add_ons, Some(admin));
     Ok(())
 }

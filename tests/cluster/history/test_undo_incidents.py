@@ -74,7 +74,7 @@ def test_a_namespace_goes_back_after_several_commands(hollow, sh, seed):
     assert api.pods.get("bare") and sh.json(undo)["items"] == []
 
 
-def test_a_tenant_follows_why_back_and_undoes_that(hollow, sh):
+def test_suggested_undo_is_reversible(hollow, sh):
     alice, scene = editor(hollow, sh, "alice"), Scene(hollow, sh).make("secrets", data={"a": "b2xk"}).serve()
     then = moment(hollow)
     scene.kubectl("set selector svc/web app=wbe").kubectl("scale deploy/web --replicas=0").policy()

@@ -52,12 +52,12 @@ pub(super) async fn accept(
     methods: &Methods,
     shutdown: &Shutdown,
 ) -> io::Result<()> {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
-        let place = places.clone().acquire_owned().await;
+        let permit = permits.clone().acquire_owned().await;
         let serving = serve(listener.accept().await?.0, methods.clone());
         tasks::spawn_isolated("kubelet-socket", shutdown.clone(), async move {
-            let _place = place;
+            let _permit = permit;
             serving.await;
         });
     }

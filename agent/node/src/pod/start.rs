@@ -1,5 +1,7 @@
 //! Creates a pod's sandbox and containers.
 
+use std::error::Error;
+
 use k8s_openapi::api::core::v1::{Container as ApiContainer, Pod};
 
 use super::launcher::Launcher;
@@ -31,14 +33,14 @@ impl Launcher {
         }
         let made = async {
             if !spec.log_dir.is_empty() {
-                VAR_LOG.create(spec.log_dir.as_ref()).map_err(|it| it.to_string())?;
+                VAR_LOG.create(spec.log_dir.as_ref())?;
             }
             files::check_hostname(&spec.hostname)?;
             spec.handler = self.runtime_handler(pod).await?;
             spec.sharing.user_namespace = self.user_namespace(pod).await?;
             if let Some(socket) = &host.own_containerd {
                 let imported = pause::ensure(runtime.as_ref(), socket).await;
-                imported.inspect_err(|_| host.sandboxes.suspect()).map_err(|it| it.to_string())?;
+                imported.inspect_err(|_| host.sandboxes.suspect())?;
             }
             let made = runtime.run_sandbox(&spec).await;
             match made {
@@ -47,12 +49,12 @@ impl Launcher {
                 Ok(_) => host.sandboxes.succeeded(),
                 Err(_) => host.sandboxes.suspect(),
             }
-            made.map_err(|it| it.to_string())
+            Ok::<_, Box<dyn Error + Send + Sync>>(made?)
         };
         if let Err(error) = made.await {
             let text = format!("Failed to create pod sandbox: {error}");
             events.pod(pod, EventType::Warning, "FailedCreatePodSandBox", text);
-            return Err(PodError::new("CreatePodSandboxError", error));
+            return Err(PodError::new("CreatePodSandboxError", error.to_string()));
         }
         self.handler.get_or_init(|| spec.handler);
         Ok(())

@@ -26,7 +26,7 @@ impl HistoryRoutes {
             }
             ("get", TRASH_PATH) if !id.is_empty() => {
                 // Requests without credentials must not cause reads of the store.
-                let trash = self.recording.as_deref().and_then(|it| it.trash.get());
+                let trash = self.reader.as_deref().and_then(|it| it.trash.get());
                 let name = match trash.filter(|_| user.is_some_and(|it| !it.is_anonymous())) {
                     Some(trash) => Box::pin(trash.secret_name(namespace, id)).await,
                     None => None,

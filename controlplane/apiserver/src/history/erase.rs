@@ -13,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::content::{NAMESPACES, object_of, resource_of};
 use super::recorder::ERASED;
-use super::{Recording, key_of};
+use super::{HistoryReader, key_of};
 use crate::backend::storage::{Cas, Key, Revision};
 use crate::base::limits::HISTORY_ERASURES_AT_ONCE;
 use crate::base::status::ApiError;
@@ -102,31 +102,31 @@ pub(super) fn select(
 }
 
 /// Erases what [`select`] found, and waits for this server's recorder.
-pub(super) async fn run(recording: &Recording, levels: &[Vec<Candidate>]) -> Result<(), ApiError> {
+pub(super) async fn run(reader: &HistoryReader, levels: &[Vec<Candidate>]) -> Result<(), ApiError> {
     for (depth, level) in levels.iter().enumerate().rev() {
         // Another server's history may begin earlier, and have a past of the named object.
         let due = level.iter().filter(|it| it.has_past || depth == 0);
         let due: Vec<_> = due.map(|it| it.id.clone()).collect();
-        mark_all(recording, &due).await?;
+        mark_all(reader, &due).await?;
     }
-    recording.read().await.map(drop)
+    reader.read().await.map(drop)
 }
 
-pub(super) async fn mark_all(recording: &Recording, ids: &[ObjectId]) -> Result<(), ApiError> {
+pub(super) async fn mark_all(reader: &HistoryReader, ids: &[ObjectId]) -> Result<(), ApiError> {
     if ids.is_empty() {
         return Ok(());
     }
-    let seconds = recording.config.retention.as_secs().min(1 << 32) as i64 + 1;
-    let lease = recording.client.grant_lease(seconds).await?;
+    let seconds = reader.config.retention.as_secs().min(1 << 32) as i64 + 1;
+    let lease = reader.client.grant_lease(seconds).await?;
     for part in ids.chunks(HISTORY_ERASURES_AT_ONCE) {
-        let writes: Vec<_> = part.iter().map(|id| mark(recording, id, lease)).collect();
+        let writes: Vec<_> = part.iter().map(|id| mark(reader, id, lease)).collect();
         try_join_all(writes).await?;
     }
     Ok(())
 }
 
-async fn mark(recording: &Recording, id: &ObjectId, lease: i64) -> Result<(), ApiError> {
-    let (client, object) = (&recording.client, key_of(id));
+async fn mark(reader: &HistoryReader, id: &ObjectId, lease: i64) -> Result<(), ApiError> {
+    let (client, object) = (&reader.client, key_of(id));
     let key = Key::object(ERASED, "", &format!("{:x}", Sha256::digest(&object)))?;
     let mut expected = Revision(0);
     while let Cas::Changed(there) = client.replace(&key, expected, object.to_vec(), lease).await? {

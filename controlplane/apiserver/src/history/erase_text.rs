@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::content::{SECRETS, object_of};
 use super::routes::{GROUP, HistoryRoutes, permission, query, resource_name};
-use super::{Recording, Visibility, erase};
+use super::{HistoryReader, Visibility, erase};
 use crate::base::limits::{HISTORY_CHANGES_MAX, HISTORY_SEARCH_TIME, HISTORY_TEXT_BYTES};
 use crate::base::request::RequestInfo;
 use crate::base::status::ApiError;
@@ -29,7 +29,7 @@ struct Matches {
 impl HistoryRoutes {
     pub(super) async fn erase_text(
         &self,
-        recording: &Recording,
+        reader: &HistoryReader,
         user: &User,
         info: &RequestInfo,
         text: &str,
@@ -41,8 +41,8 @@ impl HistoryRoutes {
             return Err(ApiError::bad_request(why));
         }
         let mut query = query(info, &scope)?;
-        let reading = recording.read().await?;
-        let mut visibility = Visibility::new(recording, &reading, &self.authorizer, user);
+        let view = reader.read().await?;
+        let mut visibility = Visibility::new(reader, &view, &self.authorizer, user);
         // The response confirms guesses, so it requires permission to read everything in scope.
         let permissions = [("delete", GROUP, "changes"), ("list", "*", "*")]
             .map(|(verb, group, resource)| permission(verb, group, resource, &scope.namespace, ""));
@@ -51,12 +51,12 @@ impl HistoryRoutes {
             query.since = query.since.max(visibility.since(needed).await?.unwrap_or(0));
         }
         let (wanted, since) = (text.to_owned(), query.since);
-        let found = reading.with(move |history| search(history, query, &wanted)).await?;
+        let found = view.with(move |history| search(history, query, &wanted)).await?;
         let past = Vec::from_iter(found.past);
-        erase::mark_all(recording, &past).await?;
-        recording.read().await?;
+        erase::mark_all(reader, &past).await?;
+        reader.read().await?;
         let mut emptied = 0;
-        if let Some(trash) = recording.trash.get().filter(|_| found.next.is_none()) {
+        if let Some(trash) = reader.trash.get().filter(|_| found.next.is_none()) {
             for item in trash.list(SECRETS, &scope.namespace).await? {
                 if item.label.time >= since
                     && trash.open(&item).await.is_ok_and(|it| has(&it, text))

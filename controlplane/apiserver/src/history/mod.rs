@@ -81,7 +81,7 @@ struct Progress {
 
 /// The read side of this server's history.
 #[derive(Debug)]
-pub(crate) struct Recording {
+pub(crate) struct HistoryReader {
     directory: PathBuf,
     config: HistoryConfig,
     client: Client,
@@ -94,7 +94,7 @@ pub(crate) struct Recording {
 
 /// The history as one request reads it.
 #[derive(Clone, Debug)]
-pub(crate) struct Reading {
+pub(crate) struct HistoryView {
     history: Arc<History>,
     /// While nothing is recorded, its last gap reaches to `now`.
     summary: Summary,
@@ -104,7 +104,7 @@ pub(crate) struct Reading {
     stopped: Option<String>,
 }
 
-impl Recording {
+impl HistoryReader {
     /// `None` if the history is turned off.
     pub(crate) fn new(config: &HistoryConfig, client: &Client) -> Option<Arc<Self>> {
         let is_on = !config.retention.is_zero() && config.budget_bytes > 0;
@@ -120,7 +120,7 @@ impl Recording {
     }
 
     /// The history, once it has every write that was acknowledged before now.
-    pub(crate) async fn read(&self) -> Result<Reading, ApiError> {
+    pub(crate) async fn read(&self) -> Result<HistoryView, ApiError> {
         self.read_up_to(self.written().await?).await
     }
 
@@ -130,7 +130,7 @@ impl Recording {
         &self,
         authorizer: &Authorizer,
         user: &User,
-    ) -> Result<Reading, ApiError> {
+    ) -> Result<HistoryView, ApiError> {
         let is_store_unreachable = self.is_store_unreachable.load(Ordering::Relaxed);
         let wait_max =
             if is_store_unreachable { HISTORY_QUORUM_WAIT_AGAIN } else { HISTORY_QUORUM_WAIT };
@@ -140,7 +140,7 @@ impl Recording {
         if let Some(written) = written {
             self.read_up_to(written).await
         } else if authorizer.allows(user, &routes::permission("*", "*", "*", "", "")).await? {
-            Ok(Reading { is_local: true, ..self.read_up_to(0).await? })
+            Ok(HistoryView { is_local: true, ..self.read_up_to(0).await? })
         } else {
             self.read().await
         }
@@ -152,7 +152,7 @@ impl Recording {
         Ok(note.map_or(1, |note| note.revision.0))
     }
 
-    async fn read_up_to(&self, written: i64) -> Result<Reading, ApiError> {
+    async fn read_up_to(&self, written: i64) -> Result<HistoryView, ApiError> {
         let mut progress = self.progress.subscribe();
         let wait = progress.wait_for(|now| now.revision >= written || now.stopped.is_some());
         let found = tokio::time::timeout(HISTORY_WAIT_MAX, wait).await.ok().and_then(Result::ok);
@@ -168,11 +168,11 @@ impl Recording {
         if stopped.is_some() {
             summary.gaps.push(kijabi_history::Gap { from: summary.time, to: now });
         }
-        Ok(Reading { history, summary, now, is_local: false, stopped })
+        Ok(HistoryView { history, summary, now, is_local: false, stopped })
     }
 }
 
-impl Reading {
+impl HistoryView {
     /// Runs `work` on a blocking thread.
     pub(crate) async fn with<T: Send + 'static>(
         &self,

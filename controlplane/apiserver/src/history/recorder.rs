@@ -13,7 +13,7 @@ use prometheus::{IntGauge, register_int_gauge};
 use prost::Message as _;
 
 use super::content::{AsStored, id_of, kept};
-use super::{Peers, Progress, Recording, relist};
+use super::{HistoryReader, Peers, Progress, relist};
 use crate::backend::storage::{
     AUTHOR_KEY, Feed, FeedItem, KeyEvent, KeyRange, Revision, StoreError,
 };
@@ -53,20 +53,20 @@ pub(super) enum Failure {
 /// The one writer of a server's history.
 #[derive(Debug)]
 pub(crate) struct Recorder {
-    recording: Arc<Recording>,
+    reader: Arc<HistoryReader>,
     peers: Peers,
 }
 
 impl Drop for Recorder {
     /// Closes the database, so that the next server of this process can open it.
     fn drop(&mut self) {
-        self.recording.progress.send_replace(Progress::default());
+        self.reader.progress.send_replace(Progress::default());
     }
 }
 
 impl Recorder {
-    pub(crate) fn new(recording: Arc<Recording>, peers: Peers) -> Self {
-        Self { recording, peers }
+    pub(crate) fn new(reader: Arc<HistoryReader>, peers: Peers) -> Self {
+        Self { reader, peers }
     }
 
     /// Records until `shutdown`.
@@ -90,9 +90,9 @@ impl Recorder {
             return tracing::debug!(%failure, "the history waits for the store");
         }
         RECORDING.iter().for_each(|gauge| gauge.set(0));
-        self.recording.progress.send_modify(|progress| {
+        self.reader.progress.send_modify(|progress| {
             if progress.stopped.replace(failure.to_string()).is_none() {
-                let directory = self.recording.directory.display();
+                let directory = self.reader.directory.display();
                 tracing::error!(%failure, %directory, "the history has stopped; the cluster goes on");
             }
             if !matches!(failure, Failure::DiskFull(_)) {
@@ -102,13 +102,13 @@ impl Recorder {
     }
 
     async fn record(&self) -> Result<std::convert::Infallible, Failure> {
-        let Recording { client, progress, directory, .. } = &*self.recording;
+        let HistoryReader { client, progress, directory, .. } = &*self.reader;
         let history = self.open().await?;
         check_space(directory)?;
         // Before anything is written by this boot's clock.
         self.upkeep(&history, clock::wall_ms(), 0).await?;
         let recorded = || history.summary(clock::wall_ms()).map(|summary| summary.revision);
-        let mut has_asked = !self.recording.config.asks_peers;
+        let mut has_asked = !self.reader.config.asks_peers;
         loop {
             let current = client.current_revision(&KeyRange::all()).await?;
             // A store that is behind the history has been replaced by an older one.
@@ -128,7 +128,7 @@ impl Recorder {
     }
 
     async fn open(&self) -> Result<Arc<History>, Failure> {
-        let Recording { client, progress, directory, config, .. } = &*self.recording;
+        let HistoryReader { client, progress, directory, config, .. } = &*self.reader;
         let open = progress.borrow().history.clone();
         if let Some(history) = open {
             return Ok(history);
@@ -152,7 +152,7 @@ impl Recorder {
         history: &Arc<History>,
         from: i64,
     ) -> Result<std::convert::Infallible, Failure> {
-        let (client, range) = (&self.recording.client, KeyRange::all());
+        let (client, range) = (&self.reader.client, KeyRange::all());
         let feed = Feed::open_lingering(client, &range, Revision(from), HISTORY_LINGER).await?;
         let feed = feed.without_copies();
         feed.request_progress();
@@ -190,7 +190,7 @@ impl Recorder {
             }
             // An idle cluster renews Leases all the time: that alone writes nothing.
             if is_upkeep || !all.changes.is_empty() {
-                check_space(&self.recording.directory)?;
+                check_space(&self.reader.directory)?;
                 let (history, end) = (history.clone(), Position { time: now, revision });
                 tasks::blocking(move || write(&history, &all.changes, end)).await??;
             }
@@ -206,13 +206,13 @@ impl Recorder {
             history.expire(trusted).map(|()| trusted)
         });
         let trusted = expiring.await??;
-        self.recording.trash.get().inspect(|trash| trash.set_time(trusted));
+        self.reader.trash.get().inspect(|trash| trash.set_time(trusted));
         Ok(())
     }
 
     fn advance(&self, revision: i64) {
         RECORDING.iter().for_each(|gauge| gauge.set(1));
-        self.recording.progress.send_modify(|progress| {
+        self.reader.progress.send_modify(|progress| {
             progress.revision = revision;
             if progress.stopped.take().is_some() {
                 tracing::info!("the history records again");

@@ -24,7 +24,7 @@ use super::origin::Origin;
 use super::recorder::ERASED;
 use super::state::StateWrites;
 use super::visibility::{NEVER, Visibility};
-use super::{LOCAL, Reading, Recording, authors, erase, parse_time, text, turned_off};
+use super::{HistoryReader, HistoryView, LOCAL, authors, erase, parse_time, text, turned_off};
 use crate::backend::registry::Registry;
 use crate::backend::storage::{Key, on_behalf};
 use crate::base::body;
@@ -49,7 +49,7 @@ pub(super) const GROUP: &str = "history.kijabi.io";
 #[derive(Clone, Debug)]
 pub struct HistoryRoutes {
     pub(crate) registry: Arc<Registry>,
-    pub(crate) recording: Option<Arc<Recording>>,
+    pub(crate) reader: Option<Arc<HistoryReader>>,
     pub(crate) loopback: Loopback,
     pub(crate) authorizer: Authorizer,
     pub(crate) failures: Arc<super::ClusterFailures>,
@@ -77,26 +77,26 @@ impl HistoryRoutes {
             response.extensions_mut().insert(exchange::Confidential);
             return Ok(response);
         }
-        let recording = self.recording.as_deref().ok_or_else(turned_off)?;
-        let author = recording.authors.of(&request);
+        let reader = self.reader.as_deref().ok_or_else(turned_off)?;
+        let author = reader.authors.of(&request);
         let ApiRequest { user, info, body, warnings, .. } = request;
         let (user, info) = (&user, &info);
         let answer = match (info.verb, info.path.as_str()) {
             (_, TRASH_PATH) => {
-                self.trash(recording.trash.get().ok_or_else(turned_off)?, user, info, &warnings)
+                self.trash(reader.trash.get().ok_or_else(turned_off)?, user, info, &warnings)
                     .await?
             }
-            ("get", DUMP_PATH) => return self.dump(recording, user).await,
-            ("get", CHANGES_PATH) => self.changes(recording, user, info).await?,
-            ("get", _) => extent(recording, &recording.read_as(&self.authorizer, user).await?),
+            ("get", DUMP_PATH) => return self.dump(reader, user).await,
+            ("get", CHANGES_PATH) => self.changes(reader, user, info).await?,
+            ("get", _) => extent(reader, &reader.read_as(&self.authorizer, user).await?),
             ("delete", CHANGES_PATH) if info.at.is_none() => {
                 let body: Value =
                     serde_json::from_slice(&body::read(body).await?).unwrap_or_default();
                 match body["text"].as_str() {
                     Some(text) => {
-                        on_behalf(author, self.erase_text(recording, user, info, text)).await?
+                        on_behalf(author, self.erase_text(reader, user, info, text)).await?
                     }
-                    None => on_behalf(author, self.erase(recording, user, info)).await?,
+                    None => on_behalf(author, self.erase(reader, user, info)).await?,
                 }
             }
             _ => return Err(ApiError::method_not_allowed()),
@@ -157,7 +157,7 @@ impl HistoryRoutes {
 
     async fn changes(
         &self,
-        recording: &Recording,
+        reader: &HistoryReader,
         user: &User,
         info: &RequestInfo,
     ) -> Result<Value, ApiError> {
@@ -173,21 +173,21 @@ impl HistoryRoutes {
             let authors = permission("get", GROUP, "authors", &subject.namespace, "");
             self.authorizer.authorize(user, &authors).await?;
         }
-        let reading = recording.read_as(&self.authorizer, user).await?;
+        let view = reader.read_as(&self.authorizer, user).await?;
         let begins = if subject.namespace.is_empty() {
-            reading.summary.begins
+            view.summary.begins
         } else {
-            reading.begins(&subject.namespace)
+            view.begins(&subject.namespace)
         };
         let since = query.since.max(authors::start_of(&change_filter.action).unwrap_or(0));
-        let query = Query { since: since.max(reading.summary.begins), ..query };
+        let query = Query { since: since.max(view.summary.begins), ..query };
         let mut may_list = self.may_list(user);
         let marks_state = info.query.flag("state");
         let trimmed = match subject.namespace.as_str() {
-            "" => reading.history.begins_in_all(),
-            namespace => reading.history.begins_in(namespace),
+            "" => view.history.begins_in_all(),
+            namespace => view.history.begins_in(namespace),
         };
-        let (page, state) = reading
+        let (page, state) = view
             .with(move |history| {
                 let mut is_wanted = |id: &ObjectId| {
                     is_named
@@ -202,7 +202,7 @@ impl HistoryRoutes {
                 Ok((page, state.into_inner().positions))
             })
             .await?;
-        let visibility = Visibility::new(recording, &reading, &self.authorizer, user);
+        let visibility = Visibility::new(reader, &view, &self.authorizer, user);
         let mut shown = self.visible_changes(visibility, user, page.found, is_named).await?;
         shown.retain(|(_, with_author)| *with_author || !asks_author);
         let items = tasks::blocking(move || {
@@ -212,7 +212,7 @@ impl HistoryRoutes {
             });
             items.collect::<Value>()
         });
-        let mut answer = json!({"begins": text(begins), "gaps": gaps(&reading.summary.gaps)});
+        let mut answer = json!({"begins": text(begins), "gaps": gaps(&view.summary.gaps)});
         answer["items"] = items.await.map_err(ApiError::internal)?;
         if let Some(Position { time, revision }) = page.next {
             answer["continue"] = format!("{time}-{revision}").into();
@@ -220,7 +220,7 @@ impl HistoryRoutes {
         if trimmed > 0 {
             answer["trimmed"] = text(trimmed).into();
         }
-        if reading.is_local {
+        if view.is_local {
             answer["warning"] = LOCAL.into();
         }
         Ok(answer)
@@ -277,7 +277,7 @@ impl HistoryRoutes {
 
     async fn erase(
         &self,
-        recording: &Recording,
+        reader: &HistoryReader,
         user: &User,
         info: &RequestInfo,
     ) -> Result<Value, ApiError> {
@@ -287,12 +287,11 @@ impl HistoryRoutes {
         }
         let needed = permission("delete", GROUP, "changes", &id.namespace, "");
         self.authorizer.authorize(user, &needed).await?;
-        let (reading, catalogue) = (recording.read().await?, self.registry.catalogue());
-        let since =
-            Visibility::new(recording, &reading, &self.authorizer, user).since(&needed).await?;
+        let (view, catalogue) = (reader.read().await?, self.registry.catalogue());
+        let since = Visibility::new(reader, &view, &self.authorizer, user).since(&needed).await?;
         let (kinds, with_dependents) = (catalogue.clone(), info.query.flag("dependents"));
         let scope = if id.resource == NAMESPACES { &id.name } else { &id.namespace }.clone();
-        let levels = reading
+        let levels = view
             .with(move |history| {
                 erase::select(history, &kinds, &id, with_dependents, since.unwrap_or(0))
             })
@@ -301,7 +300,7 @@ impl HistoryRoutes {
             return Err(ApiError::unknown_resource().saying("the history has no such object", ""));
         }
         let mut emptied = 0;
-        if let Some(trash) = recording.trash.get() {
+        if let Some(trash) = reader.trash.get() {
             let ids: HashSet<_> = levels.iter().flatten().map(|it| &it.id).collect();
             for item in trash.list(SECRETS, &scope).await? {
                 if item.label.time >= since.unwrap_or(0) && ids.contains(&item.label.object()) {
@@ -310,7 +309,7 @@ impl HistoryRoutes {
                 }
             }
         }
-        erase::run(recording, &levels).await?;
+        erase::run(reader, &levels).await?;
         let count = |holds: fn(&erase::Candidate) -> bool| {
             let mut counts = BTreeMap::<String, usize>::new();
             for object in levels.iter().flatten().filter(|it| holds(it)) {
@@ -325,9 +324,9 @@ impl HistoryRoutes {
         }))
     }
 
-    async fn dump(&self, recording: &Recording, user: &User) -> Result<Response, ApiError> {
+    async fn dump(&self, reader: &HistoryReader, user: &User) -> Result<Response, ApiError> {
         self.authorizer.authorize(user, &permission("list", "*", "*", "", "")).await?;
-        let Reading { history, stopped: None, .. } = recording.read().await? else {
+        let HistoryView { history, stopped: None, .. } = reader.read().await? else {
             return Err(ApiError::service_unavailable("this server's history has stopped"));
         };
         let (sender, pieces) = mpsc::channel(2);
@@ -475,16 +474,16 @@ fn gaps(gaps: &[Gap]) -> Value {
 }
 
 fn extent(
-    recording: &Recording,
-    Reading { summary, now, stopped, is_local, .. }: &Reading,
+    reader: &HistoryReader,
+    HistoryView { summary, now, stopped, is_local, .. }: &HistoryView,
 ) -> Value {
     let mut extent = json!({
         "begins": text(summary.begins),
         "now": text(*now),
         "gaps": gaps(&summary.gaps),
         "bytes": summary.bytes,
-        "budgetBytes": recording.config.budget_bytes,
-        "retentionSeconds": recording.config.retention.as_secs(),
+        "budgetBytes": reader.config.budget_bytes,
+        "retentionSeconds": reader.config.retention.as_secs(),
     });
     if *is_local {
         extent["warning"] = LOCAL.into();

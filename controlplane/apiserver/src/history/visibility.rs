@@ -7,7 +7,7 @@ use kijabi_history::{Error, Found, History, ObjectId, Operation, Position, Query
 use serde_json::Value;
 
 use super::content::{NAMESPACES, object_of};
-use super::{Reading, Recording, parse_time};
+use super::{HistoryReader, HistoryView, parse_time};
 use crate::backend::storage::Key;
 use crate::base::limits::{HISTORY_CHANGES_DEFAULT, HISTORY_CLOCK_SKEW_MS};
 use crate::base::request::RequestInfo;
@@ -22,8 +22,8 @@ const SECOND: u64 = 1_000;
 
 /// Caches the results for one request.
 pub(crate) struct Visibility<'a> {
-    recording: &'a Recording,
-    reading: &'a Reading,
+    reader: &'a HistoryReader,
+    view: &'a HistoryView,
     authorizer: &'a Authorizer,
     user: &'a User,
     /// By namespace, and by whether the Namespace object is meant rather than its contents.
@@ -32,12 +32,12 @@ pub(crate) struct Visibility<'a> {
 
 impl<'a> Visibility<'a> {
     pub(crate) fn new(
-        recording: &'a Recording,
-        reading: &'a Reading,
+        reader: &'a HistoryReader,
+        view: &'a HistoryView,
         authorizer: &'a Authorizer,
         user: &'a User,
     ) -> Self {
-        Self { recording, reading, authorizer, user, starts: HashMap::new() }
+        Self { reader, view, authorizer, user, starts: HashMap::new() }
     }
 
     /// The time from which one of the user's permissions applies, or `None` if it is cluster-wide.
@@ -63,29 +63,27 @@ impl<'a> Visibility<'a> {
 
     async fn start(&self, name: &str, is_itself: bool) -> Result<u64, ApiError> {
         // From the store: a history that has stopped may still show the earlier namespace.
-        let (record, _) = self.recording.client.get(&Key::object(NAMESPACES, "", name)?).await?;
+        let (record, _) = self.reader.client.get(&Key::object(NAMESPACES, "", name)?).await?;
         let Some(record) = record else { return Ok(NEVER) };
-        let (live, reading) = (record.object()?, self.reading.clone());
+        let (live, view) = (record.object()?, self.view.clone());
         let id = ObjectId { resource: NAMESPACES.into(), name: name.into(), ..ObjectId::default() };
         let scope = Query {
             object: is_itself.then(|| id.clone()),
             namespace: Some(name.to_owned()),
             ..Query::default()
         };
-        self.reading
-            .with(move |_| after_predecessors(&reading, &id, &live["metadata"], scope))
-            .await
+        self.view.with(move |_| after_predecessors(&view, &id, &live["metadata"], scope)).await
     }
 }
 
 /// The time just after the last change in `scope` that may belong to an earlier namespace; 0 if none.
 fn after_predecessors(
-    reading: &Reading,
+    view: &HistoryView,
     id: &ObjectId,
     live: &Value,
     scope: Query,
 ) -> Result<u64, Error> {
-    let history = &*reading.history;
+    let history = &*view.history;
     let is_live = |state: Option<&State>| {
         let object = state.and_then(|state| object_of(id, state));
         object.is_some_and(|object| object["metadata"]["uid"] == live["uid"])
@@ -105,16 +103,16 @@ fn after_predecessors(
         // Near the creation revisions decide, because the servers' clocks differ.
         Some(Found { at, .. }) => {
             let is_older = |it: &Found| it.at.revision < at.revision || it.at.time + skew < at.time;
-            let end = end_of(history, &scope, reading.now + skew, &is_older)?;
+            let end = end_of(history, &scope, view.now + skew, &is_older)?;
             newest(history, scope, end, &is_older)?
         }
         // The creation has expired, was erased, or is not recorded yet.
         None => {
             let stamp = live["creationTimestamp"].as_str().unwrap_or_default();
             let Ok(created) = parse_time(stamp) else { return Ok(NEVER) };
-            let mut gaps = reading.summary.gaps.iter();
+            let mut gaps = view.summary.gaps.iter();
             if let Some(gap) = gaps.rfind(|gap| gap.from < created + SECOND && created <= gap.to) {
-                return Ok(if gap.to == reading.now { NEVER } else { gap.to + 1 });
+                return Ok(if gap.to == view.now { NEVER } else { gap.to + 1 });
             }
             newest(history, scope, created + SECOND + skew, &|it| {
                 it.operation == Operation::Deleted || it.at.time < created

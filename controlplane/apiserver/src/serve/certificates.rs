@@ -45,19 +45,22 @@ impl Certificates {
         let proxy_ca = authorities(config.authentication.request_header_ca_file.as_deref())?;
         let node_ca = authorities(files.kubelet_ca_file.as_deref())?;
         let own_proxy = pki.front_proxy();
-        let lasting =
+        let unless_temporary =
             |own: &str| if files.is_pki_temporary { String::new() } else { own.to_owned() };
         // The published CA must be that of the proxy client certificate.
-        let shown_by = match (&files.proxy_client, &proxy_ca) {
+        let published_proxy_ca = match (&files.proxy_client, &proxy_ca) {
             (None, _) if !files.is_pki_temporary => own_proxy.ca_pem.clone(),
             (_, Some(given)) => given.clone(),
-            (_, None) => lasting(&own_proxy.ca_pem),
+            (_, None) => unless_temporary(&own_proxy.ca_pem),
         };
         let loopback = files.has_own_clients.then(|| pki.node_serving(LOOPBACK_NAME, &[]));
         Ok(Self {
             serving: or_own(files.serving.as_ref(), pki.serving())?,
             loopback: loopback.transpose()?,
-            published: (client_ca.clone().unwrap_or_else(|| lasting(pki.ca_pem())), shown_by),
+            published: (
+                client_ca.clone().unwrap_or_else(|| unless_temporary(pki.ca_pem())),
+                published_proxy_ca,
+            ),
             client_ca: match client_ca {
                 Some(given) if files.has_own_clients => format!("{given}\n{}", pki.ca_pem()),
                 Some(given) => given,

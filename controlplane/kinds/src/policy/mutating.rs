@@ -57,7 +57,7 @@ impl MutatingPolicy {
     }
 
     /// Whether the match conditions hold.
-    pub fn concerns(&self, subject: &Subject<'_>) -> Result<bool, String> {
+    pub fn matches(&self, subject: &Subject<'_>) -> Result<bool, String> {
         self.conditions.hold(subject, self.fails_open)
     }
 
@@ -67,7 +67,7 @@ impl MutatingPolicy {
     }
 
     /// Evaluates the mutation at `index`.
-    pub fn change(&self, index: usize, subject: &Subject<'_>) -> Result<PolicyPatch, String> {
+    pub fn evaluate(&self, index: usize, subject: &Subject<'_>) -> Result<PolicyPatch, String> {
         let Some(Mutation { is_patch, expression }) = self.mutations.get(index) else {
             return Err("there is no such mutation".into());
         };

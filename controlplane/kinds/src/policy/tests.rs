@@ -145,7 +145,7 @@ fn mutations_evaluate_to_patches() {
     let change = |mutation: Value| {
         let spec = json!({"mutations": [mutation],
             "variables": [{"name": "who", "expression": "request.userInfo.username"}]});
-        with_subject(|subject| MutatingPolicy::new(&spec).change(0, subject))
+        with_subject(|subject| MutatingPolicy::new(&spec).evaluate(0, subject))
     };
     let apply = |source: &str| {
         change(

@@ -39,14 +39,14 @@ impl Filter for NodeAffinity {
     fn filter(&self, view: View<'_>, slot: Slot) -> Result<(), Refusal> {
         let node = view.node(slot);
         if self.enforced.as_ref().is_some_and(|nodes| !nodes.matches(&node.name, &node.labels)) {
-            return Err(Refusal::final_(Plugin::NodeAffinity, Reason::EnforcedAffinity));
+            return Err(Refusal::unresolvable(Plugin::NodeAffinity, Reason::EnforcedAffinity));
         }
         let named = self.names.as_ref().is_none_or(|names| names.contains(&node.name));
         if named && view.pod.admits_node(&node.name, &node.labels) {
             return Ok(());
         }
         let reason = if named { Reason::Affinity } else { Reason::NotNamed };
-        Err(Refusal::final_(Plugin::NodeAffinity, reason))
+        Err(Refusal::unresolvable(Plugin::NodeAffinity, reason))
     }
 }
 

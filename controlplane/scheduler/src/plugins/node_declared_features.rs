@@ -17,7 +17,7 @@ impl Filter for NodeDeclaredFeatures {
         if view.pod.features.iter().all(|needed| declared.iter().any(|one| one == needed)) {
             Ok(())
         } else {
-            Err(Refusal::final_(Plugin::NodeDeclaredFeatures, Reason::Features))
+            Err(Refusal::unresolvable(Plugin::NodeDeclaredFeatures, Reason::Features))
         }
     }
 }

@@ -17,7 +17,7 @@ impl Filter for NodeName {
         if view.pod.node_name.as_deref() == Some(view.node(slot).name.as_str()) {
             Ok(())
         } else {
-            Err(Refusal::final_(Plugin::NodeName, Reason::NodeName))
+            Err(Refusal::unresolvable(Plugin::NodeName, Reason::NodeName))
         }
     }
 }

@@ -21,7 +21,7 @@ impl Filter for NodeUnschedulable {
 
     fn filter(&self, view: View<'_>, slot: Slot) -> Result<(), Refusal> {
         if view.node(slot).unschedulable {
-            Err(Refusal::final_(Plugin::NodeUnschedulable, Reason::Unschedulable))
+            Err(Refusal::unresolvable(Plugin::NodeUnschedulable, Reason::Unschedulable))
         } else {
             Ok(())
         }

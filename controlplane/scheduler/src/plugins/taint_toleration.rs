@@ -36,7 +36,7 @@ impl Filter for TaintToleration {
 
     fn filter(&self, view: View<'_>, slot: Slot) -> Result<(), Refusal> {
         if untolerated(view, slot, &[NO_SCHEDULE, NO_EXECUTE]) > 0 {
-            Err(Refusal::final_(Plugin::TaintToleration, Reason::Taint))
+            Err(Refusal::unresolvable(Plugin::TaintToleration, Reason::Taint))
         } else {
             Ok(())
         }

@@ -232,7 +232,7 @@ impl Filter for Volumes {
         } else {
             return Ok(());
         };
-        Err(Refusal::final_(Plugin::VolumeBinding, reason))
+        Err(Refusal::unresolvable(Plugin::VolumeBinding, reason))
     }
 }
 

@@ -44,7 +44,7 @@ impl Filter for Zones {
         if !has_zones || self.0.iter().all(is_there) {
             return Ok(());
         }
-        Err(Refusal::final_(Plugin::VolumeZone, Reason::VolumeZone))
+        Err(Refusal::unresolvable(Plugin::VolumeZone, Reason::VolumeZone))
     }
 }
 

@@ -13,13 +13,14 @@ mod selection;
 mod tests;
 mod writer;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 
 use self::planning::{Request, Subject};
 use self::report::Report;
 use crate::cli::Undo;
 use crate::resources::Catalog;
 use crate::session::Session;
+use crate::suggested::{self, UNDO};
 use crate::{history_api, terminal, times};
 
 /// The exit code if all writes succeeded, but something is missing or does not work.
@@ -30,13 +31,11 @@ pub(crate) async fn run(args: Undo) -> anyhow::Result<()> {
         !args.display.is_json() || args.yes || args.dry_run,
         "-o json needs --yes or --dry-run"
     );
+    suggested::use_connection(&args.connection);
     let mut report = Report::new(&args);
     let session = Session::open(&args.connection).await?;
     let outcome = undo(&session, &args, &mut report).await;
-    report
-        .finish()
-        .and(outcome)
-        .map_err(|it| anyhow!(report.with_connection_flags(&format!("{it:#}"))))?;
+    report.finish().and(outcome)?;
     if !report.unresolved.is_empty() && !args.dry_run {
         terminal::remark("kijabi: the undo is incomplete:");
         for line in report.unresolved {
@@ -60,7 +59,7 @@ async fn undo(session: &Session, args: &Undo, report: &mut Report) -> anyhow::Re
         (Some(target), _) if args.action.is_none() && args.user.is_none() => {
             report.namespace = target.scope().into();
             let time = to.map(|it| format!(" --to {it:.3}")).unwrap_or_default();
-            let resume_command = format!("kijabi undo {}{time}", target.arguments());
+            let resume_command = format!("{UNDO} {}{time}", target.arguments());
             (Subject::Object(target.into(), to), resume_command)
         }
         (_, Some(time)) => {

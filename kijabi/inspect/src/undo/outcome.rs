@@ -12,6 +12,7 @@ use super::report::Report;
 use super::writer::Writer;
 use crate::resources::Target;
 use crate::session::{Session, code_of};
+use crate::suggested::{HISTORY, KUBECTL, WHY};
 use crate::{desired, limits, objects, why};
 
 /// Why a restored workload is not ready.
@@ -71,7 +72,7 @@ async fn reversal(session: &Session, write: &Write) -> Option<String> {
         Ok(_) => "deleted again",
     };
     Some(format!(
-        "{target} was {what}. Stop what does that, and undo again; to find it: kijabi history {}",
+        "{target} was {what}. Stop what does that, and undo again; to find it: {HISTORY} {}",
         target.arguments()
     ))
 }
@@ -80,7 +81,7 @@ async fn staleness(session: &Session, reader: &StaleReader) -> Option<String> {
     let StaleReader { target, source, .. } = reader;
     let pod = session.find(&target.path()).await.unwrap_or_else(|_| Some(reader.pod.clone()))?;
     let step = match objects::controller(&pod) {
-        Some(_) => format!("to restart it: kubectl delete {}", target.arguments()),
+        Some(_) => format!("to restart it: {KUBECTL} delete {}", target.arguments()),
         None => "create it again".to_owned(),
     };
     let what = if source.is("serviceaccounts") { "an invalid token" } else { "the undone values" };
@@ -142,7 +143,7 @@ async fn unready(writer: &Writer<'_>, limit: Duration, report: &mut Report) -> V
     _ = tokio::time::timeout(limit, polling).await;
     for (target, fault) in all.iter().zip(faults).filter_map(|it| Some((it.0, it.1?))) {
         let (summary, arguments) = (fault.summary, target.arguments());
-        lines.push(format!("{target} {summary}; for the cause: kijabi why {arguments}"));
+        lines.push(format!("{target} {summary}; for the cause: {WHY} {arguments}"));
         lines.extend(fault.advice);
     }
     lines

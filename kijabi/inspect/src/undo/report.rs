@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::planning::plan::{Plan, released_finalizers};
 use super::planning::steps::Step;
-use crate::cli::{Connection, Undo};
+use crate::cli::Undo;
 use crate::desired::{desired_state, differs};
 use crate::diff;
 use crate::objects::referred;
@@ -24,7 +24,6 @@ pub(super) struct Report {
     items: Option<Vec<Value>>,
     /// The namespace that the user named, which labels omit.
     pub(super) namespace: String,
-    cluster: Connection,
     said: HashSet<String>,
     /// The steps that have succeeded.
     pub(super) written: HashSet<String>,
@@ -55,11 +54,7 @@ fn entry(step: Step<'_>) -> Option<(Tone, char, String)> {
 impl Report {
     pub(super) fn new(args: &Undo) -> Self {
         let (screen, items) = (Screen::new(&args.display), args.display.is_json().then(Vec::new));
-        Self { screen, items, cluster: args.connection.clone(), ..Self::default() }
-    }
-
-    pub(super) fn with_connection_flags(&self, text: &str) -> String {
-        terminal::with_connection_flags(text, &self.cluster)
+        Self { screen, items, ..Self::default() }
     }
 
     fn label(&self, target: &Target) -> String {
@@ -69,7 +64,7 @@ impl Report {
     /// Prints to stderr, once per text.
     pub(super) fn remark(&mut self, text: &str) {
         if self.said.insert(text.into()) {
-            terminal::remark(&self.with_connection_flags(text));
+            terminal::remark(text);
         }
     }
 
@@ -96,7 +91,6 @@ impl Report {
 
     pub(super) fn show(&mut self, plan: &Plan) -> anyhow::Result<()> {
         let notes = plan.notes.iter().cloned().chain(plan.state_note());
-        let notes: Vec<_> = notes.map(|it| self.with_connection_flags(&it)).collect();
         if self.items.is_some() {
             self.summary.clone_from(&plan.summary);
             self.notes.extend(notes);
@@ -151,9 +145,8 @@ impl Report {
         self.screen.flush()
     }
 
-    pub(super) fn finish(&mut self) -> anyhow::Result<()> {
-        self.unresolved = self.unresolved.iter().map(|it| self.with_connection_flags(it)).collect();
-        let Self { summary, notes, items: Some(items), unresolved, .. } = &self else {
+    pub(super) fn finish(&self) -> anyhow::Result<()> {
+        let Self { summary, notes, items: Some(items), unresolved, .. } = self else {
             return Ok(());
         };
         let all =

@@ -18,6 +18,7 @@ use crate::history_api::{Change, Changes, Filter, Operation};
 use crate::objects::is_terminating;
 use crate::resources::Target;
 use crate::session::{Session, code_of};
+use crate::suggested::UNDO;
 use crate::{limits, times, yaml_lines};
 
 /// How much a change matters.
@@ -203,13 +204,13 @@ async fn newest(
             let (what, id) = (describe(&newer), &newer.action_id);
             if let Some(target) = target.filter(|_| !newer.is_programs()) {
                 bail!(
-                    "the last change is the cluster's own ({what}): undo what caused it, or run: kijabi undo {}",
+                    "the last change is the cluster's own ({what}): undo what caused it, or run: {UNDO} {}",
                     target.arguments()
                 );
             }
             ensure!(
                 is_named,
-                "found no action of a person to undo. For the last one of a program ({what}): kijabi undo --action={id}"
+                "found no action of a person to undo. For the last one of a program ({what}): {UNDO} --action={id}"
             );
             last = Some(newer);
         }
@@ -226,7 +227,7 @@ async fn newest(
     let latest = times::shifted(change.time, if creates { 0 } else { limits::INCIDENT_MILLIS });
     ensure!(
         !args.yes || args.dry_run || skipped.iter().all(|it| it.0 <= latest || it.1 == *id),
-        "the last action left nothing to take back. For the one before ({}): kijabi undo --action={id}",
+        "the last action left nothing to take back. For the one before ({}): {UNDO} --action={id}",
         describe(&change)
     );
     Ok(all)
@@ -273,11 +274,10 @@ pub(super) async fn newer_actions(
         is_implied && is_related && may_be_accident(it)
     };
     let (obstacle, is_complete) = search(session, scopes, stops).await?;
-    let older =
-        format!("For the last one of a person ({}): kijabi undo --action={id}", describe(first));
+    let older = format!("For the last one of a person ({}): {UNDO} --action={id}", describe(first));
     if let Some(it) = obstacle {
         let (what, id) = (describe(&it), &it.action_id);
-        report.remark(&format!("For the program's action ({what}): kijabi undo --action={id}"));
+        report.remark(&format!("For the program's action ({what}): {UNDO} --action={id}"));
         report.remark(&older);
         bail!("nothing was written, because a program's action is newer: choose one");
     }

@@ -7,6 +7,7 @@ use super::{Diagnosis, Exemption, Facts, Reason, all_of, is_recent, reported, wo
 use crate::desired::scaled_to_zero;
 use crate::objects::{self, condition};
 use crate::resources::{Catalog, Target};
+use crate::suggested::KUBECTL;
 
 pub(super) fn explain(
     facts: &Facts,
@@ -32,7 +33,7 @@ pub(super) fn explain(
         Ok(None) => failing(format!("its target {scaled} does not exist")),
         Ok(Some(it)) if it["spec"]["replicas"] == 0 && scaled_to_zero(scaler).is_none() => {
             let command = format!(
-                "kubectl scale {} --replicas={}",
+                "{KUBECTL} scale {} --replicas={}",
                 scaled.arguments(),
                 spec.int("minReplicas").max(1)
             );

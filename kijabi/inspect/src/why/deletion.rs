@@ -7,6 +7,7 @@ use super::{Diagnosis, Exemption, Facts, Reason, all_of, claim, is_recent, pod, 
 use crate::limits;
 use crate::objects::{self, meta};
 use crate::resources::{CLAIMS, Catalog, Target, VOLUMES};
+use crate::suggested::{KUBECTL, UNDO};
 
 /// The diagnosis from the object alone.
 pub(super) fn terminating(facts: &Facts, object: &Value) -> Diagnosis {
@@ -45,7 +46,7 @@ pub(super) fn explain(
     }
     if !target.is("secrets") {
         let text = "if this is a mistake, save the volumes that may go with it before you delete pods or remove finalizers";
-        let how = format!("set them to Retain; with a history: kijabi undo {}", target.arguments());
+        let how = format!("set them to Retain; with a history: {UNDO} {}", target.arguments());
         diagnosis.reasons.push(Reason::with(text, [how]));
     }
     if target.is(VOLUMES) && object["status"]["phase"] == "Bound" {
@@ -108,6 +109,6 @@ pub(super) fn release(label: &str, resource: &str, object: &Value) -> Option<Rea
     );
     Some(
         Reason::new(text)
-            .advising(format!("kubectl patch {subject}{scope} --type=json -p {patch}")),
+            .advising(format!("{KUBECTL} patch {subject}{scope} --type=json -p {patch}")),
     )
 }

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::{Diagnosis, Exemption, Facts, Reason, pod, reported};
 use crate::objects::{self, Health, condition, meta};
 use crate::session::{api_path, core_path};
+use crate::suggested::KUBECTL;
 
 /// The cause, if a node is not ready.
 pub(super) fn lost(node: &Value) -> Option<Reason> {
@@ -36,7 +37,8 @@ pub(super) fn node(facts: &Facts, node: &Value) -> Diagnosis {
     let mut diagnosis = Diagnosis::healthy("is ready");
     if node["spec"].flag("unschedulable") {
         diagnosis.fault(
-            Reason::new("it is cordoned; to end that").advising(format!("kubectl uncordon {name}")),
+            Reason::new("it is cordoned; to end that")
+                .advising(format!("{KUBECTL} uncordon {name}")),
         );
         diagnosis.exemption = Some(Exemption::Intended);
         if let Err(error) = blockers(facts, name, &mut diagnosis) {
@@ -194,7 +196,7 @@ fn shortage(facts: &Facts, budget: &Value, pods: &[Value]) -> Reason {
     match pod::workload_of(&pods[0]) {
         Some(("Deployment", owner)) if spec["minAvailable"].is_i64() => {
             let command = format!(
-                "kubectl scale deployment/{owner} -n {namespace} --replicas={}",
+                "{KUBECTL} scale deployment/{owner} -n {namespace} --replicas={}",
                 needed + 1
             );
             Reason::new(text + "; to have one to spare").advising(command)
@@ -205,7 +207,7 @@ fn shortage(facts: &Facts, budget: &Value, pods: &[Value]) -> Reason {
                 pods.len() - 1
             );
             Reason::new(text + "; to accept the loss of one").advising(format!(
-                "kubectl patch pdb {name} -n {namespace} --type=merge -p '{patch}'"
+                "{KUBECTL} patch pdb {name} -n {namespace} --type=merge -p '{patch}'"
             ))
         }
     }

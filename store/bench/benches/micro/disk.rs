@@ -53,7 +53,7 @@ fn row(at: u64) -> Vec<u8> {
 
 fn state(criterion: &mut Criterion) {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let (home, state) = StateHome::open(directory.path()).expect("an empty state");
+    let (home, state) = StateHome::load(directory.path()).expect("an empty state");
     let value = Bytes::from(vec![b'x'; ENTRY_BYTES]);
     let mut batch = StateBatch::default();
     for at in 0..ROWS {

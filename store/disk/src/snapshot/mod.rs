@@ -244,15 +244,15 @@ mod tests {
     #[test]
     fn streamed_snapshot_replaces_the_current_state() {
         let dir = tempfile::tempdir().unwrap();
-        let (_, source) = StateHome::open(&dir.path().join("a")).unwrap();
+        let (_, source) = StateHome::load(&dir.path().join("a")).unwrap();
         populate(&source, 3000, &[7; 300]);
         let stream = stream_of(&source);
-        let (home, state) = StateHome::open(&dir.path().join("b")).unwrap();
+        let (home, state) = StateHome::load(&dir.path().join("b")).unwrap();
         populate(&state, 5, b"old");
         let staged = receive(&mut &stream[..], &home.stage().unwrap()).unwrap();
         home.adopt(&staged).unwrap();
         drop((state, staged));
-        let (_, state) = StateHome::open(&dir.path().join("b")).unwrap();
+        let (_, state) = StateHome::load(&dir.path().join("b")).unwrap();
         let value = state.get(Table::Key, &2999_u32.to_be_bytes()).unwrap();
         assert_eq!(value.as_deref(), Some(&[7; 300][..]));
         let entries = std::fs::read_dir(dir.path().join("b")).unwrap().count();
@@ -262,7 +262,7 @@ mod tests {
     #[test]
     fn a_row_of_a_closed_state_can_be_read() {
         let dir = tempfile::tempdir().unwrap();
-        let (_, state) = StateHome::open(dir.path()).unwrap();
+        let (_, state) = StateHome::load(dir.path()).unwrap();
         populate(&state, 1, b"v");
         state.flush().unwrap();
         drop(state);
@@ -273,20 +273,20 @@ mod tests {
     #[test]
     fn missing_pointer_is_reported_and_the_state_is_kept() {
         let dir = tempfile::tempdir().unwrap();
-        let (home, first) = StateHome::open(dir.path()).unwrap();
+        let (home, first) = StateHome::load(dir.path()).unwrap();
         populate(&first, 5, b"kept");
         let staged = receive(&mut &stream_of(&first)[..], &home.stage().unwrap()).unwrap();
         home.adopt(&staged).unwrap();
         let pointers = [dir.path().join(CURRENT), staged.path().join(CURRENT)];
         drop((first, staged));
-        drop(StateHome::open(dir.path()).unwrap());
+        drop(StateHome::load(dir.path()).unwrap());
         for pointer in pointers {
             let content = std::fs::read(&pointer).unwrap();
             std::fs::remove_file(&pointer).unwrap();
-            let error = StateHome::open(dir.path()).err().unwrap().to_string();
+            let error = StateHome::load(dir.path()).err().unwrap().to_string();
             assert!(error.ends_with(&format!("{} is missing", pointer.display())), "{error}");
             std::fs::write(&pointer, content).unwrap();
-            let (_, state) = StateHome::open(dir.path()).unwrap();
+            let (_, state) = StateHome::load(dir.path()).unwrap();
             assert!(state.get(Table::Key, &4_u32.to_be_bytes()).unwrap().is_some());
         }
     }
@@ -294,7 +294,7 @@ mod tests {
     #[test]
     fn a_received_state_and_its_staged_copy_are_independent() {
         let dir = tempfile::tempdir().unwrap();
-        let (home, state) = StateHome::open(dir.path()).unwrap();
+        let (home, state) = StateHome::load(dir.path()).unwrap();
         populate(&state, 20, b"sent");
         let sent = stream_of(&state);
         let received = home.receive(&mut &sent[..]).unwrap();
@@ -307,13 +307,13 @@ mod tests {
         assert_eq!(stream_of(&received.read().unwrap()), sent);
         let later = stream_of(&staged);
         drop((state, staged, received));
-        assert_eq!(stream_of(&StateHome::open(dir.path()).unwrap().1), later);
+        assert_eq!(stream_of(&StateHome::load(dir.path()).unwrap().1), later);
     }
 
     #[test]
     fn a_checkpoint_whose_files_cannot_be_linked_is_copied() {
         let dir = tempfile::tempdir().unwrap();
-        let (home, state) = StateHome::open(dir.path()).unwrap();
+        let (home, state) = StateHome::load(dir.path()).unwrap();
         populate(&state, 20, b"sent");
         let sent = stream_of(&state);
         let received = home.receive(&mut &sent[..]).unwrap();
@@ -327,7 +327,7 @@ mod tests {
     #[test]
     fn a_checkpoint_has_several_readers_at_once() {
         let dir = tempfile::tempdir().unwrap();
-        let (home, state) = StateHome::open(dir.path()).unwrap();
+        let (home, state) = StateHome::load(dir.path()).unwrap();
         populate(&state, 20, &vec![7; 100_000]);
         let checkpoint = home.checkpoint(&state, "shared").unwrap();
         let expected = stream_of(&state);
@@ -375,11 +375,11 @@ mod tests {
     fn pointer_cannot_escape_the_directory() {
         let parent = tempfile::tempdir().unwrap();
         let dir = parent.path().join("snap");
-        let (_, state) = StateHome::open(&dir).unwrap();
+        let (_, state) = StateHome::load(&dir).unwrap();
         drop(state);
         for name in ["../elsewhere", "state-1/../../elsewhere", "/etc", "", "CURRENT"] {
             small::save(&dir.join(CURRENT), name.as_bytes()).unwrap();
-            let error = StateHome::open(&dir).err().unwrap().to_string();
+            let error = StateHome::load(&dir).err().unwrap().to_string();
             assert!(error.contains("CURRENT names") && error.contains("snap"), "{error}");
             assert!(!parent.path().join("elsewhere").exists());
         }
@@ -388,7 +388,7 @@ mod tests {
     #[test]
     fn a_stream_of_a_newer_version_or_with_impossible_lengths_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let (_, state) = StateHome::open(dir.path()).unwrap();
+        let (_, state) = StateHome::load(dir.path()).unwrap();
         populate(&state, 2, b"v");
         let stream = stream_of(&state);
         let mut newer = stream.clone();
@@ -408,7 +408,7 @@ mod tests {
     #[test]
     fn a_half_received_state_does_not_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
-        let (home, state) = StateHome::open(dir.path()).unwrap();
+        let (home, state) = StateHome::load(dir.path()).unwrap();
         populate(&state, 5, b"old");
         state.flush().unwrap();
         let stream = stream_of(&state);
@@ -416,7 +416,7 @@ mod tests {
         let error = receive(&mut &cut[..], &home.stage().unwrap()).err().unwrap();
         assert!(error.to_string().contains("ends too early"), "{error}");
         drop(state);
-        let (_, state) = StateHome::open(dir.path()).unwrap();
+        let (_, state) = StateHome::load(dir.path()).unwrap();
         assert!(state.get(Table::Key, &4_u32.to_be_bytes()).unwrap().is_some());
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
     }
@@ -424,7 +424,7 @@ mod tests {
     #[test]
     fn bit_flips_and_truncation_of_a_stream_are_detected() {
         let dir = tempfile::tempdir().unwrap();
-        let (_, state) = StateHome::open(&dir.path().join("a")).unwrap();
+        let (_, state) = StateHome::load(&dir.path().join("a")).unwrap();
         populate(&state, 2, b"v");
         let stream = stream_of(&state);
         for bit in 0..stream.len() * 8 {

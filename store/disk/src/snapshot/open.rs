@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use kijabi_machine::state::{StateError, Table};
+use kijabi_machine::state::Table;
 
 use super::{CURRENT, INITIAL_STATE, StateHome, remove_leftovers};
 use crate::fault::Fault;
@@ -14,20 +14,6 @@ use crate::state::State;
 use crate::vfs::{RealVfs, Vfs as _};
 
 impl StateHome {
-    /// [`StateHome::load`] with the fault as text.
-    pub fn open(dir: &Path) -> Result<(Self, State), StateError> {
-        Ok(Self::load(dir)?)
-    }
-
-    /// [`StateHome::read_row`] with the fault as text.
-    pub fn peek(
-        dir: &Path,
-        table: Table,
-        key: &[u8],
-    ) -> Result<(PathBuf, Option<Bytes>), StateError> {
-        Ok(Self::read_row(dir, table, key)?)
-    }
-
     /// Opens the current state in `dir`, or creates an empty one, and removes leftovers.
     pub fn load(dir: &Path) -> Result<(Self, State), Fault> {
         let failed = |error: io::Error| Fault::from_io(&error).at(dir);

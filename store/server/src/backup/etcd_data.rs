@@ -219,9 +219,9 @@ impl Source {
         for entry in wal.entries() {
             let entry = entry?;
             if entry.r#type() == Type::Normal
-                && let Ok(mut request) = InternalRequest::decode(entry.data)
+                && let Ok(request) = InternalRequest::decode(entry.data)
             {
-                tail.changes_users |= replay_auth::is_change(&mut request);
+                tail.changes_users |= replay_auth::is_change(&request);
                 tail.leases.extend(request.lease_grant.map(|it| it.id));
                 tail.leases.extend(request.lease_revoke.map(|it| it.id));
                 tail.alarms.extend(request.alarm.filter(|it| it.action() != AlarmAction::Get));

@@ -23,7 +23,7 @@ pub fn keys<T>(
     describe: impl Fn(&[u8]) -> T,
 ) -> Result<BTreeMap<Vec<u8>, T>, BackupError> {
     let _locked = DataDir::open(data_dir)?;
-    let (_home, state) = StateHome::open(&data_dir.join(MEMBER_DIR).join("snap"))?;
+    let (_home, state) = StateHome::load(&data_dir.join(MEMBER_DIR).join("snap"))?;
     let mut keys = BTreeMap::new();
     let mut failure = None;
     state.view().scan(Table::Key, &[], None, &mut |row, value| {

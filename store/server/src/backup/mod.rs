@@ -28,6 +28,7 @@ use std::path::{Path, PathBuf};
 
 use kijabi_disk::bbolt::BboltError;
 use kijabi_disk::etcd_wal::EtcdWalError;
+use kijabi_disk::fault::Fault;
 use kijabi_disk::lock::DataDirError;
 use kijabi_disk::wal::WalError;
 use kijabi_machine::exchange::ExchangeError;
@@ -115,6 +116,12 @@ pub enum BackupError {
         /// The cause.
         why: String,
     },
+}
+
+impl From<Fault> for BackupError {
+    fn from(fault: Fault) -> Self {
+        Self::State(fault.into())
+    }
 }
 
 impl BackupError {

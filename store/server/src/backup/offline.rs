@@ -22,7 +22,7 @@ pub fn export(data_dir: &Path, wal_dir: Option<PathBuf>, to: &Path) -> Result<Sa
     let member = StoppedMember::open(data_dir, wal_dir)?;
     let checked = member.check().map_err(std::io::Error::other);
     let checked = checked.map_err(BackupError::io(&member.files.member))?;
-    let (home, state) = StateHome::open(&member.files.state())?;
+    let (home, state) = StateHome::load(&member.files.state())?;
     let checkpoint = home.checkpoint(&state, "export")?;
     drop(state);
     let copy = Arc::new(checkpoint.open()?);

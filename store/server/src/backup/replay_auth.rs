@@ -13,23 +13,23 @@ use kijabi_proto::etcdstorage::InternalRequest;
 use super::BackupError;
 use crate::base::sha256::Sha256;
 
-/// Whether a request changes users or roles. The change may be taken out of it.
-pub(super) fn is_change(request: &mut InternalRequest) -> bool {
+/// Whether a request changes users or roles.
+pub(super) fn is_change(request: &InternalRequest) -> bool {
     request.auth_user_add.is_some()
         || request.auth_user_change_password.is_some()
         || without_password(request).is_some()
 }
 
-fn without_password(request: &mut InternalRequest) -> Option<Change> {
-    None.or(request.auth_enable.take().map(Change::Enable))
-        .or(request.auth_disable.take().map(Change::Disable))
-        .or(request.auth_user_delete.take().map(Change::UserDelete))
-        .or(request.auth_user_grant_role.take().map(Change::UserGrantRole))
-        .or(request.auth_user_revoke_role.take().map(Change::UserRevokeRole))
-        .or(request.auth_role_add.take().map(Change::RoleAdd))
-        .or(request.auth_role_delete.take().map(Change::RoleDelete))
-        .or(request.auth_role_grant_permission.take().map(Change::RoleGrantPermission))
-        .or(request.auth_role_revoke_permission.take().map(Change::RoleRevokePermission))
+fn without_password(request: &InternalRequest) -> Option<Change> {
+    None.or(request.auth_enable.clone().map(Change::Enable))
+        .or(request.auth_disable.clone().map(Change::Disable))
+        .or(request.auth_user_delete.clone().map(Change::UserDelete))
+        .or(request.auth_user_grant_role.clone().map(Change::UserGrantRole))
+        .or(request.auth_user_revoke_role.clone().map(Change::UserRevokeRole))
+        .or(request.auth_role_add.clone().map(Change::RoleAdd))
+        .or(request.auth_role_delete.clone().map(Change::RoleDelete))
+        .or(request.auth_role_grant_permission.clone().map(Change::RoleGrantPermission))
+        .or(request.auth_role_revoke_permission.clone().map(Change::RoleRevokePermission))
 }
 
 /// The change that a request asks for, if it is one.

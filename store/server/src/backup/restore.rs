@@ -256,7 +256,7 @@ pub(super) fn build(
     bump: RevisionBump,
     bootstrap: impl FnOnce(&State, Term) -> Result<Bootstrap, BackupError>,
 ) -> Result<Restored, BackupError> {
-    let (_home, state) = StateHome::open(&staging.join("snap"))?;
+    let (_home, state) = StateHome::load(&staging.join("snap"))?;
     let state = Arc::new(state);
     let stats = import_into(&state, source)?;
     let machine = Machine::open(Arc::clone(&state) as _, Settings::default())?;

@@ -79,7 +79,7 @@ pub fn salvage(
     }
     let parent = std::path::absolute(to).map_err(BackupError::io(to))?.with_file_name("");
     let scratch = tempfile::tempdir_in(&parent).map_err(BackupError::io(&parent))?;
-    let (home, state) = StateHome::open(&scratch.path().join("state"))?;
+    let (home, state) = StateHome::load(&scratch.path().join("state"))?;
     let mut copy = Salvager { from: &damaged, to: Arc::new(state), marker: [0; 32] };
     kijabi_base::rng::fill(&mut copy.marker);
     [Table::Meta, Table::Lease, Table::Cluster]

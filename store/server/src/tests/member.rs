@@ -66,7 +66,7 @@ pub(crate) fn explore(
     scenario: fn(&Arc<Member>, &mut SmallRng),
 ) -> Result<Vec<&'static str>, String> {
     let directory = tempfile::tempdir().unwrap();
-    let (home, state) = StateHome::open(&directory.path().join("snap")).unwrap();
+    let (home, state) = StateHome::load(&directory.path().join("snap")).unwrap();
     let (state, metrics) = (Arc::new(state), Arc::new(Metrics::new(MemberId(1), "test", 0)));
     let shared = Arc::new(Shared { home, state, metrics, reached: Mutex::default() });
     // The writer's pauses depend on the clock, and a seed must repeat.

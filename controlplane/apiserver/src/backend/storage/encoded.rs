@@ -146,8 +146,9 @@ impl EncodedObject {
         }
         let json = fields.excerpt(&self.bytes).expect("it was encoded from a JSON value");
         if json.len() * EXCERPT_RATIO_MIN <= self.bytes.len() {
-            self.excerpt
-                .get_or_init(|| Box::new(Excerpt { fields: fields.clone(), json: json[..].into() }));
+            self.excerpt.get_or_init(|| {
+                Box::new(Excerpt { fields: fields.clone(), json: json[..].into() })
+            });
         }
         Cow::Owned(json)
     }

@@ -65,7 +65,7 @@ use crate::base::system_fields::{meta, new_uid, timestamp, timestamp_after};
 use crate::base::user::User;
 use crate::endpoints::negotiate::{Output, Shape};
 use crate::endpoints::usage::Usage;
-use crate::history::Recording;
+use crate::history::HistoryReader;
 use crate::security::admission::{Attributes, Chain, Operation};
 use crate::security::authn::Bearers;
 use crate::security::authz::Authorizer;
@@ -81,7 +81,7 @@ struct Inner {
     bearers: Option<Arc<Bearers>>,
     authorizer: Option<Authorizer>,
     usage: Option<Usage>,
-    history: OnceLock<Arc<Recording>>,
+    history: OnceLock<Arc<HistoryReader>>,
     watches: Arc<kijabi_net::shares::Shares<String>>,
     definitions: parent_guard::ActiveDefinitions,
     turns: contention::Turns,
@@ -148,11 +148,11 @@ impl Handlers {
     }
 
     /// Turns the history on. To be called before the first request.
-    pub(crate) fn keep_history(&self, recording: &Arc<Recording>) {
-        self.0.history.get_or_init(|| recording.clone());
+    pub(crate) fn keep_history(&self, reader: &Arc<HistoryReader>) {
+        self.0.history.get_or_init(|| reader.clone());
     }
 
-    fn history(&self) -> Option<&Recording> {
+    fn history(&self) -> Option<&HistoryReader> {
         self.0.history.get().map(Arc::as_ref)
     }
 

@@ -20,7 +20,7 @@ use crate::base::status::{ApiError, GroupResource};
 use crate::base::streamed::{self, Collection, Part, Unsent};
 use crate::base::turn::Turn;
 use crate::endpoints::negotiate::Items;
-use crate::history::{self, Reading, Visibility};
+use crate::history::{self, HistoryView, Visibility};
 
 /// All that a watch of the past has to send.
 struct InitialEvents {
@@ -111,20 +111,20 @@ impl Handlers {
     }
 
     /// The history, if the permission that authorized the request applies at `at`.
-    async fn reading_for(&self, call: &Call, at: u64) -> Result<Reading, ApiError> {
-        let recording = self.history().ok_or_else(history::turned_off)?;
-        let Some(authorizer) = self.authorizer() else { return recording.read().await };
-        let reading = recording.read_as(authorizer, &call.user).await?;
-        if reading.is_local {
+    async fn view_for(&self, call: &Call, at: u64) -> Result<HistoryView, ApiError> {
+        let reader = self.history().ok_or_else(history::turned_off)?;
+        let Some(authorizer) = self.authorizer() else { return reader.read().await };
+        let view = reader.read_as(authorizer, &call.user).await?;
+        if view.is_local {
             call.warnings.add(history::LOCAL);
         }
-        let mut visibility = Visibility::new(recording, &reading, authorizer, &call.user);
+        let mut visibility = Visibility::new(reader, &view, authorizer, &call.user);
         if visibility.since(&call.info).await?.is_some_and(|since| at < since) {
             let namespace = &call.info.namespace;
             let why = format!("rights in namespace {namespace:?} reach back only to its creation");
             return Err(ApiError::forbidden(GroupResource::of(&call.kind), &call.name, &why));
         }
-        Ok(reading)
+        Ok(view)
     }
 
     async fn past_page(
@@ -133,9 +133,9 @@ impl Handlers {
         options: &ListOptions,
         at: u64,
     ) -> Result<Page, ApiError> {
-        let reading = self.reading_for(call, at).await?;
+        let view = self.view_for(call, at).await?;
         let is_one_namespace = !call.kind.namespaced || !call.namespace.is_empty();
-        if let Some(warning) = reading.check(at, is_one_namespace.then_some(&call.namespace))? {
+        if let Some(warning) = view.check(at, is_one_namespace.then_some(&call.namespace))? {
             call.warnings.add(warning);
         }
         let objects = PastObjects {
@@ -145,8 +145,8 @@ impl Handlers {
             name: call.info.name.clone(),
             selection: options.selection.clone(),
             // A time in the future would admit new objects to the second reading.
-            at: at.min(reading.latest()),
-            reading,
+            at: at.min(view.latest()),
+            view,
         };
         objects.page(&options.continue_token, options.limit, call.warnings.clone()).await
     }

@@ -15,12 +15,12 @@ use crate::base::exchange::Warnings;
 use crate::base::limits::LIST_READ_BYTES;
 use crate::base::status::ApiError;
 use crate::endpoints::negotiate::ListMeta;
-use crate::history::{Reading, key_of};
+use crate::history::{HistoryView, key_of};
 
 /// The selected objects at one time.
 #[derive(Clone)]
 pub(super) struct PastObjects {
-    pub(super) reading: Reading,
+    pub(super) view: HistoryView,
     pub(super) kind: KindRef,
     /// `None` for all namespaces.
     pub(super) namespace: Option<String>,
@@ -39,8 +39,8 @@ impl PastObjects {
         warnings: Warnings,
     ) -> Result<Page, ApiError> {
         let after = read_token(token)?;
-        let reading = self.reading.clone();
-        let read = reading.with(move |history| {
+        let view = self.view.clone();
+        let read = view.with(move |history| {
             let mut found = Collector::default();
             let mut meta = ListMeta { revision: Revision(1), ..ListMeta::default() };
             self.visit(history, after.as_deref(), &warnings, |entry, is_uncertain| {
@@ -110,7 +110,7 @@ impl PastObjects {
 impl Source for PastObjects {
     fn after<'a>(&'a self, place: &'a str) -> BoxFuture<'a, Result<Vec<Arc<Entry>>, ApiError>> {
         let (objects, place) = (self.clone(), place.to_owned());
-        Box::pin(self.reading.with(move |history| {
+        Box::pin(self.view.with(move |history| {
             let (mut entries, mut bytes) = (Vec::new(), 0);
             objects.visit(history, Some(&place), &Warnings::default(), |entry, _| {
                 bytes += entry.encoded.bytes().len();

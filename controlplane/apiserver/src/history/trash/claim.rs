@@ -6,23 +6,23 @@ use kijabi_history::{Found, ObjectId, Query};
 use serde_json::{Value, json};
 
 use super::{CLAIMS, field};
-use crate::history::Recording;
+use crate::history::HistoryReader;
 use crate::history::content::object_of;
 use crate::history::visibility::{NEVER, newest};
 
 const FIELD: &str = "claim";
 
 /// The volume with its claim as that was before its deletion, if the history has it.
-pub(super) async fn added_to(mut volume: Value, recording: Option<&Recording>) -> Value {
-    if let Some(recording) = recording
-        && let Some(claim) = recorded(recording, &volume["spec"]["claimRef"]).await
+pub(super) async fn added_to(mut volume: Value, reader: Option<&HistoryReader>) -> Value {
+    if let Some(reader) = reader
+        && let Some(claim) = recorded(reader, &volume["spec"]["claimRef"]).await
     {
         volume[FIELD] = claim;
     }
     volume
 }
 
-async fn recorded(recording: &Recording, reference: &Value) -> Option<Value> {
+async fn recorded(reader: &HistoryReader, reference: &Value) -> Option<Value> {
     let [namespace, name, uid] =
         ["namespace", "name", "uid"].map(|it| field(reference, it).to_owned());
     let id = ObjectId { resource: CLAIMS.into(), namespace, name };
@@ -32,8 +32,8 @@ async fn recorded(recording: &Recording, reference: &Value) -> Option<Value> {
         let meta = &claim["metadata"];
         (field(meta, "uid") == uid && meta["deletionTimestamp"].is_null()).then_some(claim)
     };
-    let reading = recording.read().await.ok()?;
-    let found = reading.with(move |history| {
+    let view = reader.read().await.ok()?;
+    let found = view.with(move |history| {
         let change = newest(history, query, NEVER, &|it| intact(it).is_some())?;
         Ok(change.as_ref().and_then(intact))
     });

@@ -215,7 +215,7 @@ impl Call<'_> {
             bytes: self.given("bytes").parse().unwrap_or(0),
             ..ItemMeta::default()
         };
-        let volume = claim::added_to(volume, self.routes.recording.as_deref()).await;
+        let volume = claim::added_to(volume, self.routes.reader.as_deref()).await;
         Ok(self.trash.keep(label, &volume).await?.as_ref().map(shown).into())
     }
 

@@ -37,7 +37,7 @@ use crate::endpoints::openapi::OpenApi;
 use crate::endpoints::router::Router;
 use crate::endpoints::usage::{LocalNodes, SummaryOf, Usage};
 use crate::history::trash::Trash;
-use crate::history::{ClusterFailures, HistoryRoutes, Peers, Recorder, Recording};
+use crate::history::{ClusterFailures, HistoryReader, HistoryRoutes, Peers, Recorder};
 use crate::pki::{Pki, PkiError, PkiOptions};
 use crate::security::admission::{Allocator, Chain, Policies};
 use crate::security::audit::Audit;
@@ -77,12 +77,7 @@ impl ApiServer {
     pub async fn start(config: Config) -> Result<Self, StartError> {
         let range = config.service_cidr;
         range.nth(1).ok_or(StartError::ServiceRange(range))?;
-        Self::start_with(config, range.into()).await
-    }
-
-    /// Like `start`, with ranges of any family in place of `config.service_cidr`.
-    pub async fn start_with(config: Config, ranges: ServiceRanges) -> Result<Self, StartError> {
-        Self::start_at(config, ranges, None).await
+        Self::start_at(config, range.into(), None).await
     }
 
     /// Starts a server with `ranges` in place of `config.service_cidr`, and at `level` instead of
@@ -118,8 +113,8 @@ impl ApiServer {
         let tls = ServerTls::new(&certificates, &config.tls, headers)?;
         let shutdown = Shutdown::new();
         let backend = Backend::new((config, ranges, level), &pki, &certificates, &shutdown)?;
-        let recording = record_history(config, &backend, &pki, &shutdown)?;
-        let has_history = recording.is_some();
+        let reader = record_history(config, &backend, &pki, &shutdown)?;
+        let has_history = reader.is_some();
         let encryption = backend.registry.client().encryption();
         let loopback = Loopback::new(backend.resources.clone());
         let bootstrapped = Arc::<AtomicBool>::default();
@@ -144,7 +139,7 @@ impl ApiServer {
         let start = move |stop| bootstrap.clone().run_with(has_history, ranges.dns_address(), stop);
         let bootstrapping = owner.spawn("bootstrap", &shutdown, start);
         let serving = server::spawn((listener, local_addr), tls, filters, owner, &shutdown);
-        let ended = after_end(serving, bootstrapping, recording, &shutdown);
+        let ended = after_end(serving, bootstrapping, reader, &shutdown);
         Ok(Self {
             local_addr,
             pki,
@@ -219,7 +214,7 @@ struct Backend {
     nodes: Nodes,
     local_nodes: LocalNodes,
     resources: Arc<Handlers>,
-    recording: Option<Arc<Recording>>,
+    reader: Option<Arc<HistoryReader>>,
     authenticator: Authenticator,
     admission: Chain,
     authorizer: Authorizer,
@@ -281,7 +276,7 @@ impl Backend {
             usage,
         ));
         Ok(Self {
-            recording: Recording::new(&config.history, registry.client()),
+            reader: HistoryReader::new(&config.history, registry.client()),
             aggregation,
             registry,
             services,
@@ -327,7 +322,7 @@ impl Backend {
 fn after_end(
     serving: JoinHandle<()>,
     bootstrapping: JoinHandle<()>,
-    recording: Option<JoinHandle<()>>,
+    reader: Option<JoinHandle<()>>,
     shutdown: &Shutdown,
 ) -> Shutdown {
     let ended = Shutdown::new();
@@ -338,8 +333,8 @@ fn after_end(
         stop.trigger();
         let _ = bootstrapping.await;
         // The process must not end while the history's database is open.
-        if let Some(recording) = recording {
-            let _ = recording.await;
+        if let Some(reader) = reader {
+            let _ = reader.await;
         }
         at_end.trigger();
     });
@@ -355,13 +350,13 @@ fn record_history(
 ) -> Result<Option<JoinHandle<()>>, StartError> {
     let registry = &backend.registry;
     let peers = Peers { registry: registry.clone(), pki: pki.clone(), own: config.advertised() };
-    let Some(recording) = backend.recording.clone() else { return Ok(None) };
-    backend.resources.keep_history(&recording);
+    let Some(reader) = backend.reader.clone() else { return Ok(None) };
+    backend.resources.keep_history(&reader);
     let signing = config.service_account_signing_key_file.as_deref().map(read).transpose()?;
     let trash = Trash::new(registry.client(), signing.as_deref().unwrap_or(pki.token_key_pem()));
-    let trash = recording.trash.get_or_init(|| trash).clone();
+    let trash = reader.trash.get_or_init(|| trash).clone();
     registry.owner().spawn_until("trash", shutdown, move || trash.clone().run());
-    let start = move |stop| Recorder::new(recording.clone(), peers.clone()).run(stop);
+    let start = move |stop| Recorder::new(reader.clone(), peers.clone()).run(stop);
     Ok(Some(registry.owner().spawn("history", shutdown, start)))
 }
 
@@ -486,7 +481,7 @@ fn filters(
             openapi,
             issuer: backend.issuer.clone(),
             history: HistoryRoutes {
-                recording: backend.recording.clone(),
+                reader: backend.reader.clone(),
                 registry: registry.clone(),
                 loopback: bootstrap.client.clone(),
                 failures: ClusterFailures::new(backend.admission.failures.clone(), peers),

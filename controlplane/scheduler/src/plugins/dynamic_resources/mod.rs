@@ -247,7 +247,7 @@ impl Filter for PodClaims {
         } else {
             return Ok(());
         };
-        Err(Refusal::final_(Plugin::DynamicResources, reason))
+        Err(Refusal::unresolvable(Plugin::DynamicResources, reason))
     }
 
     fn error(&self) -> Option<&str> {

@@ -52,7 +52,7 @@ impl Filter for Required {
         let starts_a_group = self.wants_itself && self.near.iter().all(|one| one.pods.is_empty());
         let is_near = |pods: i64| pods > 0 || starts_a_group;
         if !self.near.iter().all(|counts| counts.around(slot).is_some_and(is_near)) {
-            return Err(Refusal::final_(plugin, Reason::PodAffinity));
+            return Err(Refusal::unresolvable(plugin, Reason::PodAffinity));
         }
         if self.away.iter().any(|counts| counts.around(slot).is_some_and(|pods| pods > 0)) {
             return Err(Refusal::resolvable(plugin, Reason::PodAntiAffinity));

@@ -42,7 +42,7 @@ impl Filter for HardSpread {
         let plugin = Plugin::PodTopologySpread;
         for hard in &self.0 {
             let Some(there) = hard.counts.around(slot) else {
-                return Err(Refusal::final_(plugin, Reason::SpreadLabel));
+                return Err(Refusal::unresolvable(plugin, Reason::SpreadLabel));
             };
             let minimum = if hard.has_min_domains { hard.counts.minimum() } else { 0 };
             if there - minimum > hard.excess_max {

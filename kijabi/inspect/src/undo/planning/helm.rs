@@ -8,6 +8,7 @@ use kijabi_model::look::Look as _;
 use super::Planner;
 use crate::history_api::{Change, Filter, Operation};
 use crate::resources::Target;
+use crate::suggested::UNDO;
 
 /// The release and revision in the name of a record.
 pub(super) fn revision(name: &str) -> Option<(&str, u64)> {
@@ -47,7 +48,7 @@ impl<'a> Planner<'a> {
             };
             bail!(
                 "nothing was written, because Helm release {release} has a newer revision than {number}. \
-                 Take that back first (kijabi undo --action={}), or run: helm {command} -n {}",
+                 Take that back first ({UNDO} --action={}), or run: helm {command} -n {}",
                 newer.action_id,
                 record.namespace
             );

@@ -21,6 +21,7 @@ use crate::history_api::Filter;
 use crate::objects::{self, is_terminating, meta};
 use crate::resources::{CLAIMS, DEFINITIONS, Target, VOLUMES};
 use crate::session::{code_of, core_path};
+use crate::suggested::UNDO;
 use crate::{limits, trash, yaml_lines};
 
 pub(crate) const POLICY: &str = "persistentVolumeReclaimPolicy";
@@ -355,9 +356,9 @@ impl Planner<'_> {
                 self.plan.from_trash.push((self.catalog.named(VOLUMES)?.target("", &name), *item));
                 format!("gets its old volume {name} back from the trash")
             }
-            VolumeState::Deleted => format!(
-                "waits for its retained volume, whose object was deleted: kijabi undo pv/{name}"
-            ),
+            VolumeState::Deleted => {
+                format!("waits for its retained volume, whose object was deleted: {UNDO} pv/{name}")
+            }
             VolumeState::Unknown => format!(
                 "asks for its old volume {name}, which you may not read ({}). It stays pending until \
                  an administrator runs this undo; for an empty volume, replace the claim",

@@ -9,6 +9,7 @@ use super::{Facts, RECENT_SECONDS, Reason, Report, Severity, pod};
 use crate::objects::{self, meta};
 use crate::resources::Target;
 use crate::session::{core_path, prefix_at};
+use crate::suggested::KUBECTL;
 use crate::{limits, times};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -154,7 +155,7 @@ fn restart(pod: &Value) -> Option<String> {
         .filter(|it| ["Deployment", "StatefulSet", "DaemonSet"].contains(&it.0))?;
     let workload = crate::terminal::quoted(&format!("{}/{name}", kind.to_lowercase()));
     Some(format!(
-        "to start new pods: kubectl rollout restart {workload} -n {}",
+        "to start new pods: {KUBECTL} rollout restart {workload} -n {}",
         meta(pod, "namespace")
     ))
 }

@@ -29,7 +29,7 @@ impl StoreBuilder<TypeConfig, LogStore, Applier, tempfile::TempDir> for Builder 
         let options =
             WalOptions { segment_bytes: 4096, cache_bytes_max: 0, ..WalOptions::default() };
         let wal = Wal::open(Arc::new(RealVfs), &dir.path().join("wal"), options).unwrap();
-        let (home, state) = StateHome::open(&dir.path().join("snap")).unwrap();
+        let (home, state) = StateHome::load(&dir.path().join("snap")).unwrap();
         let state = Arc::new(state);
         let machine = Machine::open(Arc::clone(&state) as _, Settings::default()).unwrap();
         let hub = Hub::new(machine.revision());

@@ -70,12 +70,12 @@ async fn step(
         }
     };
     let activation = Activation::new(question, form, object, namespace).await?;
-    let concerns = |authorizer: &dyn cel::Authorizer| {
-        invocation.policy.program.concerns(&activation.subject(params, authorizer))
+    let matches = |authorizer: &dyn cel::Authorizer| {
+        invocation.policy.program.matches(&activation.subject(params, authorizer))
     };
-    let concerns = cel_authorizer.evaluate(concerns).await;
+    let matches = cel_authorizer.evaluate(matches).await;
     drop(activation);
-    match concerns {
+    match matches {
         Ok(true) => {}
         Ok(false) => return Ok(()),
         Err(why) => {
@@ -125,7 +125,7 @@ async fn run(
     for index in 0..invocation.policy.program.count() {
         let activation = Activation::new(question, form, object, namespace).await?;
         let change = |authorizer: &dyn cel::Authorizer| {
-            invocation.policy.program.change(index, &activation.subject(params, authorizer))
+            invocation.policy.program.evaluate(index, &activation.subject(params, authorizer))
         };
         let change = cel_authorizer.evaluate(change).await;
         let (kind, subresource) = (question.kind(form), question.attributes.subresource);
