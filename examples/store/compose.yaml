@@ -2,7 +2,7 @@
 #   docker load -i kijabi-*.oci.tar && docker compose up --wait
 #   kijabi kv status --endpoints 127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379
 x-member: &member
-  image: localhost/kijabi:0.4.0
+  image: localhost/kijabi:0.5.0
   restart: unless-stopped
   environment:
     ETCD_DATA_DIR: /data

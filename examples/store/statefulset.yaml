@@ -45,7 +45,7 @@ spec:
           labelSelector: {matchLabels: {app: store}}
       containers:
         - name: store
-          image: localhost/kijabi:0.4.0
+          image: localhost/kijabi:0.5.0
           command:
             - kijabi
             - store
