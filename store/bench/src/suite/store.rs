@@ -66,7 +66,13 @@ pub(super) fn uses_flag(flag: &str, is_remote: bool) -> bool {
 
 impl Run<'_> {
     pub(super) async fn store(&mut self, etcd: Option<Program>) {
-        let generator = self.given("benchmark");
+        self.store_under(None, etcd.as_ref()).await;
+        if let Some(generator) = self.given("benchmark") {
+            self.store_under(Some(&generator), etcd.as_ref()).await;
+        }
+    }
+
+    async fn store_under(&mut self, generator: Option<&Path>, etcd: Option<&Program>) {
         let under = if generator.is_some() { ", under etcd's benchmark" } else { "" };
         for &members in &self.options.members {
             if self.needs_peer && self.has_failed {
@@ -76,14 +82,13 @@ impl Run<'_> {
             let peer = etcd.is_some().then_some(("etcd", self.options.rounds));
             let mut peaks = None;
             self.in_turns(&section, self.options.rounds, peer, async |run, side| {
-                let program = run.store_of(side, etcd.as_ref());
+                let program = run.store_of(side, etcd);
                 let cluster =
                     Cluster::start(&program, run.data.path(), Settings::of(members.into())).await?;
                 let mut common = cluster.access(run.common);
                 // A single client then meets the same role in both stores.
                 common.endpoints.rotate_left(cluster.leader().await?);
-                let (each, generator) = (run.options.each, generator.as_deref());
-                let store = StoreFlags::default();
+                let (each, store) = (run.options.each, StoreFlags::default());
                 Target { common, store, each, guest: None, generator }
                     .measure((side == Side::Peer).then(|| run.peer_of_store()), &mut peaks)
                     .await
@@ -164,24 +169,23 @@ impl Target<'_> {
         };
         samples.extend(memory("before"));
         let (one, many) = (self.puts(1, 1).await?, self.puts(1_000, 100).await?);
-        let mut reached = Peaks { puts: many.per_second, gets: 0.0, whose: peer };
+        let puts = many.per_second;
         let mut loads =
             vec![("1 client", "puts", "a put", one), ("1,000 clients", "puts", "a put", many)];
         if self.generator.is_some() {
             // Only then have both programs got the same number of keys.
             samples.extend(memory("after the puts"));
-        } else {
-            let one = self.throughput("range --clients=1 --conns=1").await?;
-            let many = self.throughput(MANY_GETS).await?;
-            reached.gets = many.per_second;
-            loads.push(("1 client", "gets", "a get", one));
-            loads.push(("1,000 clients", "gets", "a get", many));
         }
+        let (one, many) = self.gets().await?;
+        let reached = Peaks { puts, gets: many.per_second, whose: peer };
+        loads.push(("1 client", "gets", "a get", one));
+        loads.push(("1,000 clients", "gets", "a get", many));
         loads.push(("1,000 watchers", "events", "an event", self.events().await?));
         for (load, what, each, throughput) in loads {
             let Throughput { per_second, cpu_us, is_generator_bound } = throughput;
             let name = format!("{load}: {what} a second");
-            let title = format!("store of {}: {what}, {load}", self.common.endpoints.len());
+            let client = if self.generator.is_some() { ", clientv3" } else { "" };
+            let title = format!("store of {}: {what}, {load}{client}", self.common.endpoints.len());
             samples
                 .push(Sample::rate(name, per_second, is_generator_bound).of(&title, Metric::Rate));
             if !self.common.server_pid.is_empty() && cpu_us > 0.0 {
@@ -238,6 +242,24 @@ impl Target<'_> {
             return self.generate(generator, &line, total).await;
         }
         self.throughput(&format!("put {flags}")).await
+    }
+
+    /// Linearizable gets of one client, and of a thousand.
+    async fn gets(&self) -> anyhow::Result<(Throughput, Throughput)> {
+        let Some(generator) = self.generator else {
+            let one = self.throughput("range --clients=1 --conns=1").await?;
+            return Ok((one, self.throughput(MANY_GETS).await?));
+        };
+        // Its gets are all of one key.
+        let probe = Probe::of(&self.common, &self.store).await?;
+        probe.write(0, "read-key".into(), vec![b'v'; self.common.val_size]).await?;
+        let gets = async |flags: &str, per_second: f64| {
+            let total = self.scaled(per_second);
+            self.generate(generator, &format!("{flags} range read-key --total={total}"), total)
+                .await
+        };
+        let one = gets("--clients=1 --conns=1", 4_000.0).await?;
+        Ok((one, gets("--clients=1000 --conns=100", 50_000.0).await?))
     }
 
     async fn throughput(&self, line: &str) -> anyhow::Result<Throughput> {
