@@ -169,3 +169,46 @@ def test_field_selectors_in_each_version(versions):
         assert [step(watch) for _ in expected] == expected
     with rejected(400, "field label not supported: berth"):
         v2.list(fieldSelector="berth=x")
+
+
+def test_a_list_has_the_rows_of_its_single_objects(api):
+    """A list decodes only what the columns show, and keeps that for the next list."""
+    paths = [
+        ".spec.size",
+        ".spec.mode",
+        ".spec.pruned",
+        '.status.conditions[?(@.type=="Ready")].status',
+        ".metadata.labels.a",
+    ]
+    columns = [{"name": f"C{n}", "type": "string", "jsonPath": path} for n, path in enumerate(paths)]
+    rest = {"status": ANYTHING, "bulk": STRING}
+    v1 = fields(spec=fields(size=STRING, mode=STRING, pruned=STRING), **rest)
+    v2 = fields(spec=fields(size=STRING, mode=STRING | {"default": "b"}), **rest)
+    definition = crds.definition(api, v1=v1, v2=v2)
+    for version in definition["spec"]["versions"]:
+        version["additionalPrinterColumns"] = columns
+    [boats, converted] = crds.install(api, definition)
+    status = {"conditions": [{"type": "Old", "status": "True"}, {"type": "Ready", "status": "False"}]}
+    body = {"spec": {"size": "3", "pruned": "p"}, "status": status, "bulk": "x" * 10_000}
+    boats.create({"metadata": {"name": "full", "labels": {"a": "l"}}, **body})
+    boats.create(named("empty"))
+
+    def rows(path):
+        accept = {"Accept": "application/json;as=Table;v=v1;g=meta.k8s.io"}
+        return api.request("GET", path, headers=accept).json()["rows"]
+
+    def cells(resource):
+        listed = rows(resource.path())
+        assert listed == rows(resource.path("empty")) + rows(resource.path("full"))
+        return listed[1]["cells"][1:]
+
+    assert cells(boats) == cells(boats) == ["3", None, "p", "False", "l"]
+    assert cells(converted) == ["3", None, None, "False", "l"]
+
+    def change(crd):
+        stored = crd["spec"]["versions"][0]
+        stored["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["mode"]["default"] = "a"
+        stored["additionalPrinterColumns"] = [columns[1], columns[0] | {"jsonPath": ".bulk"}]
+
+    api.customresourcedefinitions.update(crds.name_of(boats), change)
+    eventually(lambda: cells(boats) == ["a", body["bulk"]])
