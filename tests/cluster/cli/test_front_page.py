@@ -9,7 +9,7 @@ from harness.commands import has
 from harness.lab import ROOT
 from harness.pages import blocks
 from harness.visitor import visit
-from tools import demo_picture, speed_chart
+from tools import demo_picture, figures
 
 TOUR = blocks(ROOT / "docs/tour.md")
 
@@ -48,9 +48,11 @@ def test_the_whole_tour_as_root():
     assert said.endswith("the lab is gone\nnothing was built\n")
 
 
-def test_the_table_and_the_chart_are_current():
-    assert speed_chart.table() in speed_chart.README.read_text(), speed_chart.__doc__
-    assert speed_chart.CHART.read_text() == speed_chart.render(), speed_chart.__doc__
+def test_the_figures_are_those_of_the_recorded_run():
+    run = figures.Run()
+    assert figures.CHART.read_text() == run.chart(), figures.__doc__
+    for page in figures.PAGES:
+        assert figures.BLOCK.search(page.read_text()) and page.read_text() == run.page(page), figures.__doc__
 
 
 def test_the_picture_has_no_rate_of_a_debug_build():

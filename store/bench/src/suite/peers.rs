@@ -85,7 +85,11 @@ impl Run<'_> {
         }
         let found = self.given(name).or_else(|| installed(name));
         if let Some(program) = &found {
-            let flag = if name == "nginx" { "-v" } else { "--version" };
+            let flag = match name {
+                "nginx" => "-v",
+                "etcdctl" => "version",
+                _ => "--version",
+            };
             self.results.versions.insert(name.to_owned(), version_of(program, flag).await);
         } else {
             self.problem(format!("{name} is neither in --peers nor in PATH, so there is no ratio"));
