@@ -85,6 +85,33 @@ impl Replacement {
         })
     }
 
+    /// The replacement that `dir` has switched to and whose old CA it still trusts, if there is one.
+    pub fn unfinished(dir: &Path, stem: &str) -> Result<Option<Self>, PkiError> {
+        let (found, signer) = (read(dir, stem)?, Authority::read(dir, stem)?.signer);
+        let (path, cert_pem) = (dir.join(format!("{stem}.crt")), bundle(&[signer.der.clone()]));
+        let wrong = |why: String| PkiError::Content { path: path.clone(), why };
+        let trusted = certificates(&found.cert_pem).map_err(wrong)?;
+        let beside = std::fs::read_dir(path.parent().unwrap_or(dir));
+        let retired = beside.map_err(|it| wrong(it.to_string()))?.flatten().filter_map(|entry| {
+            let (name, start) = (entry.path(), format!("{}.", path.display()));
+            let id = name.to_str()?.strip_prefix(&start)?.strip_suffix(".old")?.parse().ok()?;
+            let old_pem = std::fs::read_to_string(name).ok()?;
+            let [old] = &certificates(&old_pem).ok()?[..] else { return None };
+            // A root stays above its intermediate CA.
+            let is_left = *old != signer.der && !sign::is_issued_by(&cert_pem, &old_pem);
+            (is_left && trusted.contains(old)).then_some((id, old_pem))
+        });
+        Ok(retired.max().map(|(id, old_pem)| Self {
+            stem: stem.to_owned(),
+            was_supplied: false,
+            cert_pem,
+            id,
+            old_pem,
+            key_pem: found.key_pem,
+            cross_pem: files::require(&dir.join(format!("{stem}.cross"))).unwrap_or_default(),
+        }))
+    }
+
     /// The files to write, in this order, to bring `dir` to `stage`; none if it is there or beyond.
     pub fn writes(&self, dir: &Path, stage: Stage) -> Result<Vec<(PathBuf, String)>, PkiError> {
         let path = |ending: &str| dir.join(format!("{}.{ending}", self.stem));

@@ -80,6 +80,15 @@ impl Applied {
         (self.replaced, self.failure) = (Document::default(), None);
     }
 
+    /// Gives `document` this machine's value of a setting, so that applying it leaves that alone.
+    pub(crate) fn keep_own(&self, name: &str, own: &Values, document: &mut Document) {
+        let version = self.document.as_ref().and_then(|it| it.versions.get(name));
+        document.values.remove(name);
+        document.values.extend(own.get(name).map(|it| (name.to_owned(), it.clone())));
+        document.versions.remove(name);
+        document.versions.extend(version.map(|it| (name.to_owned(), *it)));
+    }
+
     /// Advances to `wanted`, and returns the edits needed on a machine with `saved`.
     pub(crate) fn merge(&mut self, wanted: &Document, saved: &Values) -> Values {
         let (old, own) = (self.document.take().unwrap_or_default(), self.working(saved));

@@ -14,7 +14,7 @@ use crate::cluster::voters;
 use crate::machine::applied::{Applied, Document};
 use crate::machine::configuration::Configuration;
 use crate::machine::settings::Settings;
-use crate::machine::{api, trial, values};
+use crate::machine::{api, table, trial, values};
 use crate::program::guard;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -161,7 +161,12 @@ impl<'a> Follower<'a> {
         is_start: bool,
     ) -> anyhow::Result<Rollout> {
         let is_first = applied.document.is_none() && slot.store.list().await?.len() == 1;
-        let rollout = if let Some(rollout) = slot.read().await?.filter(|_| !is_first) {
+        let rollout = if let Some(mut rollout) = slot.read().await?.filter(|_| !is_first) {
+            if rollout.is_recovered() {
+                // An earlier archive may be off, have withdrawn keys, or a window that prunes.
+                let own = Configuration::load(self.data)?.values();
+                applied.keep_own(table::ARCHIVE, &own, &mut rollout.settings);
+            }
             rollout
         } else {
             // Machines with different keys would otherwise replace each other's for ever.

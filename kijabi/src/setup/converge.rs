@@ -102,7 +102,7 @@ impl Request<'_> {
         self.edits.retain(|name, _| table::find(name).is_ok_and(|it| it.fixed.is_none()));
         let mut own = applied.unmet(&self.edits, &saved);
         if !own.is_empty() {
-            let checked = check(&now, &own).await;
+            let checked = check(&now, &own, self.dry_run).await;
             if checked.is_err() && !self.dry_run {
                 keep_working_files(&now)?;
             }
@@ -240,7 +240,7 @@ fn keep_working_files(now: &Configuration) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn check(now: &Configuration, edits: &Values) -> anyhow::Result<()> {
+async fn check(now: &Configuration, edits: &Values, dry_run: bool) -> anyhow::Result<()> {
     let mut new = validate::changed(now.clone(), edits)?;
     validate::api_server(&Start::of(&new, edits)?.configuration)?;
     check_ports(&new, edits)?;
@@ -264,7 +264,11 @@ async fn check(now: &Configuration, edits: &Values) -> anyhow::Result<()> {
         ensure!(is_read, "--archive-dir needs `kijabi upgrade --finish` first");
     }
     if let Some(archive) = plane.archive.as_ref().filter(|_| edits.contains_key(table::ARCHIVE)) {
-        Folder::open(&archive.folder, &archive.s3)?.list().await.context("--archive-dir")?;
+        let folder = Folder::open(&archive.folder, &archive.s3)?;
+        folder.list().await.context("--archive-dir")?;
+        if !dry_run {
+            kijabi_archive::probe(&folder).await.context("--archive-dir")?;
+        }
     }
     if new.settings.cluster.floating_address != now.settings.cluster.floating_address {
         new.settings.cluster.control_plane_endpoint = None;

@@ -238,14 +238,12 @@ pub(super) fn of_backup(
     });
     let handover: Handover = serde_json::from_str(text).context(handover::NAME)?;
     handover.warn_of_differences();
-    let Handover { mut values, mut left_out, backups_to, archived_to, .. } = handover;
+    let Handover { mut values, mut left_out, backups_to, archived_to, archive_keep, .. } = handover;
     if let Some(folder) = backups_to {
         warn_not_resumed(machine, &folder);
     }
-    if let Some(folder) = archived_to.filter(|_| machine.archive_dir.is_none()) {
-        say(format_args!(
-            "[restore] the archive in {folder} is not resumed: see `kijabi settings set --archive-dir`"
-        ));
+    if let Some((folder, keep)) = archived_to.zip(archive_keep) {
+        check_archive(machine, &folder, &keep)?;
     }
     let mut files = Configuration::new(backup, settings.clone());
     files.scheduler = saved.text(SCHEDULER_FILE).map(str::to_owned);
@@ -278,6 +276,22 @@ pub(super) fn of_backup(
         ));
     }
     Ok(values)
+}
+
+/// A restore does not resume the backup's archive, and the default window must not prune it.
+fn check_archive(machine: &Machine, folder: &str, keep: &str) -> anyhow::Result<()> {
+    let Some(given) = &machine.archive_dir else {
+        say(format_args!(
+            "[restore] the archive in {folder} is not resumed: see `kijabi settings set \
+             --archive-dir {folder} --archive-keep {keep}`"
+        ));
+        return Ok(());
+    };
+    anyhow::ensure!(
+        given.to_string() != folder || machine.given.iter().any(|it| it == "archive-keep"),
+        "--archive-dir: also give --archive-keep, which was {keep} for this archive"
+    );
+    Ok(())
 }
 
 /// The edits that the flags make to an existing machine. `init` has further flags.

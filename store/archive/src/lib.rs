@@ -16,4 +16,4 @@ pub use self::read::deletions::{Deletion, Deletions, deletions};
 pub use self::read::moment::Target;
 pub use self::read::restore::{Request, Restored, restore};
 pub use self::read::verify::{Moment, Report, Span, verify};
-pub use self::write::{Archiver, Attach, Metrics, Options};
+pub use self::write::{Archiver, Attach, Metrics, Options, probe};

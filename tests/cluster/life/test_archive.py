@@ -2,6 +2,7 @@
 
 import base64
 import json
+import os
 
 import pytest
 
@@ -44,7 +45,7 @@ def test_all_masters_are_lost_after_a_rotation_of_the_encryption_key(cluster, ma
 
     heir = cluster.new_machine()
     said = heir.run(heir.setup_command(f"kijabi init --from-backup {place}"))
-    assert words(heir) == ["early", "late"] and f"{place} is not resumed" in said, said
+    assert words(heir) == ["early", "late"] and f"--archive-dir {place} --archive-keep 72h" in said, said
     heir.run(f"kijabi recover --force --from-backup {place} --to {before}")
     assert words(heir) == ["early"]
 
@@ -68,5 +69,56 @@ def test_it_is_one_setting_and_its_failure_shows_in_the_status(cluster, master):
     place.rename(place.with_name("moved"))
     place.write_text("no directory")
     complains(cluster, master, "the archive fails")
+    master.run("kijabi settings unset archive-dir")
+    eventually(lambda: master.run("kijabi status"), pause=1)
+
+
+@long
+def test_a_recovery_keeps_the_archive_and_an_unfinished_rotation(cluster, master):
+    place, backup = (cluster.lan.directory / it for it in ("archive", "backup.tar"))
+    master.run(f"kijabi backup cluster {backup}")
+    master.run(f"kijabi settings set --archive-dir {place} --archive-keep 1h")
+    before = settled(place, 2)
+    master.run(f"kijabi settings set --archive-dir {place} --archive-keep 100h")
+    master.run("kijabi certs rotate-ca")
+    for source in (f"{place} --to {before}", backup):
+        master.run(f"kijabi recover --force --from-backup {source}")
+        assert "100h" in master.run("kijabi settings")
+        assert "unchanged" in master.run(f"kijabi settings set --archive-dir {place} --archive-keep 100h")
+    assert master.file("pki/ca.crt").read_text().count("BEGIN") == 2
+    master.run("kijabi certs rotate-ca --finish")
+    assert master.file("pki/ca.crt").read_text().count("BEGIN") == 1
+    assert "no rotation" in master.run("kijabi certs rotate-ca --finish")
+
+    settled(place, 2)
+    master.power_off()
+    heir = cluster.new_machine()
+    refusal = heir.attempt(heir.setup_command(f"kijabi init --from-backup {place} --archive-dir {place}"))[1]
+    assert "--archive-keep, which was 100h" in refusal, refusal
+
+
+@long
+def test_damaged_keys_and_a_failing_destination_do_no_harm(cluster):
+    place = cluster.lan.directory / "archive"
+    master = cluster.found(f"--secrets-encryption --archive-dir={place}")
+    cluster.load.stop()
+    write(cluster.client(), "secret")
+    settled(place, 2)
+    for key in map(master.file, ("pki/ca.key", "pki/encryption-config.yaml")):
+        good = key.read_bytes()
+        for damaged in (good[:40], b""):
+            key.write_bytes(damaged)
+            settled(place, 2)
+            master.run(f"kijabi backup drill {place}")
+        key.write_bytes(good)
+
+    assert "--archive-dir" in master.attempt("kijabi settings set --archive-dir /proc/archive")[1]
+    place.rename(place.with_name("unmounted"))
+    complains(cluster, master, "its files disappeared")
+
+    # Opening a pipe hangs, like a dead mount.
+    last = eventually(lambda: max(place.glob("*.segment")))
+    os.mkfifo(last.with_stem(str(int(last.stem) + 2).zfill(len(last.stem))))
+    complains(cluster, master, "s behind")
     master.run("kijabi settings unset archive-dir")
     eventually(lambda: master.run("kijabi status"), pause=1)

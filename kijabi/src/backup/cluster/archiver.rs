@@ -4,10 +4,11 @@
 //! wait; in a local directory each keeps an archive of its own.
 
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
-use kijabi_archive::{Archiver, Attach, Metrics, Options};
+use futures::FutureExt as _;
+use kijabi_archive::{Archiver, Metrics, Options};
 use kijabi_bucket::Folder;
 use kijabi_common::tasks::Shutdown;
 use kijabi_store::backup::flags::ARCHIVE_MAX_LAG;
@@ -18,6 +19,8 @@ use crate::machine::settings::Archive;
 
 /// Beyond this lag, `kijabi status` reports a problem. A restart or an election takes less.
 const PROBLEM_LAG: Duration = Duration::from_secs(60);
+/// The other roles start again only once this one has ended, and a dead mount can hang for ever.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 static METRICS: OnceLock<Metrics> = OnceLock::new();
 
@@ -27,17 +30,20 @@ pub(crate) async fn run(
 ) -> anyhow::Result<()> {
     let metrics = METRICS.get_or_init(|| Metrics::new(prometheus::default_registry())).clone();
     let source = Access::new(vec![layout::store_socket(&data)], None).0;
-    let work_dir = data.clone();
-    let attach: Attach = Arc::new(move || super::moment::attachment(&data));
     let options = Options {
         source,
         keep: settings.window()?,
         max_lag: ARCHIVE_MAX_LAG,
-        work_dir,
-        attach: Some(attach),
+        work_dir: data.clone(),
+        attach: Some(super::moment::attachments(data)),
     };
     let archiver = Archiver::new(Folder::open(&settings.folder, &settings.s3)?, options, metrics);
-    archiver.run(&stop).await;
+    tokio::select! {
+        () = archiver.run(&stop) => {}
+        () = stop.wait().then(|()| tokio::time::sleep(STOP_TIMEOUT)) => {
+            tracing::warn!("the archive's destination does not answer; its last revisions are not written");
+        }
+    }
     Ok(())
 }
 

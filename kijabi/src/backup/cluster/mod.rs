@@ -230,7 +230,8 @@ fn files(data: &Path, keys: key_files::Files) -> anyhow::Result<BTreeMap<String,
     handover.backups_to = setting::of(&handover.values)?.map(|it| it.folder.to_string());
     handover.left_out.extend(handover.values.remove_entry(table::BACKUP).map(|it| it.0));
     let archive = handover.values.remove(table::ARCHIVE);
-    handover.archived_to = archive.and_then(|it| Some(it.get("folder")?.as_str()?.to_owned()));
+    let field = |name: &str| Some(archive.as_ref()?.get(name)?.as_str()?.to_owned());
+    (handover.archived_to, handover.archive_keep) = (field("folder"), field("keep"));
     if let Some(document) = &mut handover.document {
         document.values.remove(table::BACKUP);
         document.values.remove(table::ARCHIVE);

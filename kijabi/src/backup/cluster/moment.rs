@@ -3,10 +3,13 @@
 //! An archive's attachment is such a backup without its snapshot and its time.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, ensure};
 use k8s_openapi::ByteString;
+use kijabi_archive::Attach;
 use kijabi_bucket::{Folder, Location, variables};
 use kijabi_common::tasks;
 use kijabi_store::backup::flags::Moment;
@@ -14,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::archive::{self, Contents, Description};
 use crate::machine::settings::Settings;
-use crate::machine::{encryption, layout, sealed};
+use crate::machine::{encryption, key_files, layout, sealed};
 use crate::process::say;
 
 /// The snapshot, until it is in the backup.
@@ -27,13 +30,29 @@ struct Attachment {
     files: BTreeMap<String, ByteString>,
 }
 
-/// This machine's keys and settings as they are now. It is the same while they are.
-pub(super) fn attachment(data: &Path) -> anyhow::Result<Vec<u8>> {
-    let mut description = super::description(data, &Settings::of_machine(data)?.1)?;
-    description.time.clear();
-    let files = super::files(data, sealed::read_files(&data.join(layout::PKI_DIR))?)?;
-    let files = files.into_iter().map(|(name, bytes)| (name, ByteString(bytes))).collect();
-    Ok(serde_json::to_vec(&Attachment { description, files })?)
+/// Reads this machine's keys and settings, and gives the same bytes while they stay the same. It
+/// fails for damaged keys, so that the archive keeps the last good ones.
+pub(super) fn attachments(data: PathBuf) -> Attach {
+    let was_encrypted = AtomicBool::new(false);
+    Arc::new(move || {
+        let (settings, pki) = (Settings::of_machine(&data)?.1, data.join(layout::PKI_DIR));
+        let keys = sealed::read_files(&pki)?;
+        layout::check_keys(&data, true)?;
+        key_files::check(&data, &settings)?;
+        ensure!(keys == sealed::read_files(&pki)?, "the keys changed while they were read");
+        let is_encrypted = keys.get(encryption::FILE).is_some_and(|it| !it.is_empty());
+        ensure!(
+            !was_encrypted.fetch_or(is_encrypted, Ordering::Relaxed) || is_encrypted,
+            "pki/{} is missing or empty; {}",
+            encryption::FILE,
+            key_files::REMEDY
+        );
+        let mut description = super::description(&data, &settings)?;
+        description.time.clear();
+        let files = super::files(&data, keys)?;
+        let files = files.into_iter().map(|(name, bytes)| (name, ByteString(bytes))).collect();
+        Ok(serde_json::to_vec(&Attachment { description, files })?)
+    })
 }
 
 pub(super) fn without_backup(moment: Moment) -> anyhow::Result<()> {

@@ -25,7 +25,10 @@ const NAMES_MAX: usize = 10;
 
 pub(crate) async fn rotate_ca(args: RotateCa) -> anyhow::Result<()> {
     let driver = Driver::new(&args.data.data_dir, args.timeout)?;
-    let found = driver.wait(async || driver.load().await).await?;
+    let mut found = driver.wait(async || driver.load().await).await?;
+    if found.is_none() && resume_lost(&driver, args.force).await? {
+        found = driver.wait(async || driver.load().await).await?;
+    }
     match (found.map(|record| (record.change, record.stage)), args.finish) {
         (Some((Change::EncryptionKey(_), _)), _) => {
             bail!(
@@ -57,6 +60,21 @@ pub(crate) async fn rotate_ca(args: RotateCa) -> anyhow::Result<()> {
         driver.data.join(layout::ADMIN_KUBECONFIG).display()
     ));
     Ok(())
+}
+
+/// A restore in place keeps the CAs, but may take the store back to before their rotation began.
+async fn resume_lost(driver: &Driver, force: bool) -> anyhow::Result<bool> {
+    let stems = STEMS.into_iter().filter(|stem| driver.pki.join(format!("{stem}.key")).exists());
+    let all = stems.filter_map(|stem| Replacement::unfinished(&driver.pki, stem).transpose());
+    let all = all.collect::<Result<Vec<_>, _>>()?;
+    if all.is_empty() {
+        return Ok(false);
+    }
+    say(format_args!("[rotate] the old CA of an earlier rotation is still trusted"));
+    driver.begin(Change::Authorities(all)).await?;
+    go_to(driver, Stage::Add, force).await?;
+    go_to(driver, Stage::Switch, force).await?;
+    Ok(true)
 }
 
 fn plan(pki: &Path, args: &RotateCa) -> anyhow::Result<Vec<Replacement>> {

@@ -10,7 +10,7 @@ use kijabi_base::metrics::register;
 use parking_lot::Mutex;
 use prometheus::{Gauge, IntGauge, Registry};
 
-use crate::format::Header;
+use crate::format::{Header, time};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 
@@ -37,6 +37,8 @@ struct State {
     /// The archive has all that was acknowledged before this time. At first it is the start.
     current_ms: u64,
     problems: BTreeMap<Task, String>,
+    /// When the archive's files were found to have disappeared.
+    lost_ms: Option<u64>,
 }
 
 impl Metrics {
@@ -61,23 +63,35 @@ impl Metrics {
             state: Arc::new(Mutex::new(State {
                 current_ms: clock::wall_ms(),
                 problems: BTreeMap::new(),
+                lost_ms: None,
             })),
         }
     }
 
-    /// What is wrong, if the archive is more than `lag_max` behind, or a background task has failed.
+    /// What is wrong, if the archive is more than `lag_max` behind, a background task has failed, or
+    /// its files have disappeared.
     pub fn problem(&self, lag_max: Duration) -> Option<String> {
         let (lag, state) = (self.lag(), self.state.lock());
         if lag > lag_max {
             let why = state.problems.get(&Task::Segments).map(|it| format!(": {it}"));
             return Some(format!("it is {} s behind{}", lag.as_secs(), why.unwrap_or_default()));
         }
-        state.problems.range(Task::Attachment..).next().map(|it| it.1.clone())
+        let lost = state.lost_ms.map(|ms| {
+            format!(
+                "its files disappeared, and it began again at {}; a restart clears this",
+                time(ms)
+            )
+        });
+        state.problems.range(Task::Attachment..).next().map(|it| it.1.clone()).or(lost)
     }
 
     /// Why the last segment is not written, if it is not.
     pub fn unwritten(&self) -> Option<String> {
         self.state.lock().problems.get(&Task::Segments).cloned()
+    }
+
+    pub(super) fn set_lost(&self, is_lost: bool) {
+        self.state.lock().lost_ms = is_lost.then(clock::wall_ms);
     }
 
     pub(super) fn note_gap(&self) {

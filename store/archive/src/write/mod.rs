@@ -101,6 +101,11 @@ struct Memory {
     next_snapshot: Instant,
 }
 
+/// Fails unless an archive can be written there.
+pub async fn probe(folder: &Folder) -> anyhow::Result<()> {
+    folder.replace(NOTE.0, NOTE.1.into()).await
+}
+
 impl Archiver {
     /// Touches nothing yet.
     pub fn new(folder: Folder, options: Options, metrics: Metrics) -> Self {
@@ -132,12 +137,13 @@ impl Archiver {
         drop(attempts);
         self.options.source.endpoints.rotate_left(working);
         Index::list(&self.folder).await?.tail(&self.folder).await?;
-        self.probe().await?;
+        probe(&self.folder).await?;
         snapshot::work_file(&self.options.work_dir).map(drop)
     }
 
     /// Archives until `stop`, and then up to the source's current revision if that is near.
     pub async fn run(&self, stop: &Shutdown) {
+        self.metrics.set_lost(false);
         tokio::select! {
             () = self.keep_following(stop) => {}
             never = upkeep::run(self) => match never {},
@@ -147,10 +153,6 @@ impl Archiver {
 
     fn interval(&self) -> Duration {
         self.options.max_lag / 2
-    }
-
-    async fn probe(&self) -> anyhow::Result<()> {
-        self.folder.replace(NOTE.0, NOTE.1.into()).await
     }
 
     async fn connect(&self, url: &str) -> anyhow::Result<Link> {
@@ -324,7 +326,7 @@ impl Archiver {
             tokio::time::sleep_until(memory.next_snapshot).await;
             return Ok(None);
         }
-        self.probe().await?;
+        probe(&self.folder).await?;
         // First, so that a compaction during the snapshot cannot take what follows it.
         let revisions = link.revisions(head.revision, true).await?;
         let started = clock::now();
@@ -343,6 +345,7 @@ impl Archiver {
         let mut header = header?;
         if header.reason.is_empty() && memory.quiet_at.is_some() {
             header.reason = "the earlier files have disappeared".into();
+            self.metrics.set_lost(true);
         }
         let Header { timeline, revision, reason, .. } = &header;
         if reason.is_empty() {

@@ -147,7 +147,7 @@ fn is_snapshot_due(index: &Index, last: &Header, keep: Duration) -> bool {
 /// Returns how long the source was busy with it.
 async fn take_snapshot(archiver: &Archiver, before: &Written) -> anyhow::Result<Duration> {
     let Header { chain, timeline, cluster_id, attached_at, .. } = *before.header;
-    archiver.probe().await?;
+    super::probe(&archiver.folder).await?;
     let (link, started) = (archiver.connect(&before.url).await?, clock::now());
     let head = link.head().await?;
     let is_same = head.cluster_id == cluster_id && head.revision >= before.header.revision;
