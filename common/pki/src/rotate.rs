@@ -88,7 +88,8 @@ impl Replacement {
     /// The replacement that `dir` has switched to and whose old CA it still trusts, if there is one.
     pub fn unfinished(dir: &Path, stem: &str) -> Result<Option<Self>, PkiError> {
         let (found, signer) = (read(dir, stem)?, Authority::read(dir, stem)?.signer);
-        let (path, cert_pem) = (dir.join(format!("{stem}.crt")), bundle(&[signer.der.clone()]));
+        let (path, cert_pem) =
+            (dir.join(format!("{stem}.crt")), pem_block("CERTIFICATE", &signer.der));
         let wrong = |why: String| PkiError::Content { path: path.clone(), why };
         let trusted = certificates(&found.cert_pem).map_err(wrong)?;
         let beside = std::fs::read_dir(path.parent().unwrap_or(dir));

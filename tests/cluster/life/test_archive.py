@@ -106,11 +106,16 @@ def test_damaged_keys_and_a_failing_destination_do_no_harm(cluster):
     settled(place, 2)
     for key in map(master.file, ("pki/ca.key", "pki/encryption-config.yaml")):
         good = key.read_bytes()
-        for damaged in (good[:40], b""):
-            key.write_bytes(damaged)
-            settled(place, 2)
-            master.run(f"kijabi backup drill {place}")
+        key.write_bytes(good[:40])
+        settled(place, 2)
+        master.run(f"kijabi backup drill {place}")
         key.write_bytes(good)
+    # Without this file, the machine stops its roles, and the archiver writes a last segment.
+    key.write_bytes(b"")
+    eventually(lambda: b"the API server waits" in master.log.read_bytes())
+    master.run(f"kijabi backup drill {place}")
+    key.write_bytes(good)
+    settled(place, 2)
 
     assert "--archive-dir" in master.attempt("kijabi settings set --archive-dir /proc/archive")[1]
     place.rename(place.with_name("unmounted"))

@@ -68,7 +68,9 @@ mod tests {
             (&["a.b", "a"], json!({"a": object["a"]})),
         ] {
             let mut fields = Fields::default();
-            paths.iter().for_each(|path| fields.insert(path.split_terminator('.')));
+            for path in paths {
+                fields.insert(path.split_terminator('.'));
+            }
             let excerpt = fields.excerpt(object.to_string().as_bytes()).unwrap();
             assert_eq!(serde_json::from_slice::<Value>(&excerpt).unwrap(), wanted, "{paths:?}");
         }

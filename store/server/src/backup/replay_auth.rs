@@ -21,8 +21,8 @@ pub(super) fn is_change(request: &InternalRequest) -> bool {
 }
 
 fn without_password(request: &InternalRequest) -> Option<Change> {
-    None.or(request.auth_enable.clone().map(Change::Enable))
-        .or(request.auth_disable.clone().map(Change::Disable))
+    None.or(request.auth_enable.map(Change::Enable))
+        .or(request.auth_disable.map(Change::Disable))
         .or(request.auth_user_delete.clone().map(Change::UserDelete))
         .or(request.auth_user_grant_role.clone().map(Change::UserGrantRole))
         .or(request.auth_user_revoke_role.clone().map(Change::UserRevokeRole))
