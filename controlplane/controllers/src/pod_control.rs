@@ -11,8 +11,10 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use kijabi_client::events::{EventType, Recorder};
+use kijabi_client::outcome::LATE_WRITE_MAX;
 use kijabi_client::pod_view::PodView;
 use kijabi_client::{Key, WorkQueue};
+use kijabi_common::clock::{self, Instant};
 use kube::api::{Api, DeleteParams, ObjectMeta, PostParams, Preconditions};
 use kube::core::Request;
 use kube::{Client, Resource};
@@ -51,6 +53,8 @@ pub(crate) struct Creations {
     churn: Churn,
     /// The names of pods whose creation has an unknown outcome.
     in_doubt: BTreeSet<String>,
+    /// Until when such a request may still arrive, even if the name has been created since.
+    late: BTreeMap<String, Instant>,
 }
 
 /// The StatefulSet controller words its events differently.
@@ -125,7 +129,7 @@ impl PodControl {
         if known.uid != meta.uid {
             *known = Creations { uid: meta.uid.clone(), ..Creations::default() };
         }
-        let delay = known.churn.delay(meta.generation, replicas, kijabi_common::clock::now())?;
+        let delay = known.churn.delay(meta.generation, replicas, clock::now())?;
         let message = "Pods keep failing or being removed; replacing them more slowly";
         self.events.note(owner, EventType::Warning, "ReplacementThrottled", "", message.to_owned());
         Some(delay)
@@ -137,6 +141,12 @@ impl PodControl {
         let Some(known) = owners.get_mut(owner) else { return BTreeSet::new() };
         known.in_doubt.retain(|name| !is_seen(name));
         known.in_doubt.clone()
+    }
+
+    /// For how long an unconfirmed request may still create a pod of this name.
+    pub(crate) fn may_arrive_for(&self, owner: &Key, name: &str) -> Option<Duration> {
+        let until = *self.owners.lock().get(owner)?.late.get(name)?;
+        until.checked_duration_since(clock::now()).filter(|it| !it.is_zero())
     }
 
     /// Forgets an owner that is gone.
@@ -192,6 +202,9 @@ impl PodControl {
                     && let Some(known) = self.owners.lock().get_mut(&Key::of(owner))
                 {
                     known.in_doubt.extend(pod.metadata.name.clone());
+                    let until = clock::now() + LATE_WRITE_MAX;
+                    known.late.retain(|_, it| *it > clock::now());
+                    known.late.extend(pod.metadata.name.clone().map(|name| (name, until)));
                 }
                 let text = message_of(&error);
                 if !is_namespace_terminating(&error) {

@@ -37,8 +37,9 @@ fn a_seed_replays_to_the_same_trace() {
 #[test]
 #[ignore = "a minute of simulation: make prove"]
 fn late_caches_and_lost_requests_mislead_no_controller() {
-    // An eviction before its pod is seen, a pod's lost condition, a detach from a new Node.
-    for seed in ["71", "177", "215"] {
+    // An eviction before its pod is seen, a pod's lost condition, a detach from a new Node, and
+    // twice a create that arrives after the Job's pod has succeeded and gone.
+    for seed in ["71", "177", "215", "331", "391"] {
         simulate(&[seed]);
     }
 }

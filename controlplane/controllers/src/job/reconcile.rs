@@ -23,6 +23,7 @@ use crate::error::{Error, ignore_not_found};
 use crate::limits;
 use crate::pod_control::PodControl;
 use crate::pod_owner::claim_pods;
+use crate::pods::phase_of;
 use crate::worker::Reconcile;
 
 pub(crate) struct Jobs {
@@ -54,7 +55,7 @@ impl Reconcile for Jobs {
         let pods = claim_pods(client, &*job, &self.pods, |_| true).await?;
         let known = self.backoffs.lock().remove(key).filter(|(uid, _)| *uid == job.metadata.uid);
         let (_, mut backoff) = known.unwrap_or_default();
-        let steps = plan(&job, &pods, &mut backoff, pause.is_none(), now());
+        let mut steps = plan(&job, &pods, &mut backoff, pause.is_none(), now());
         self.backoffs.lock().insert(key.clone(), (job.metadata.uid.clone(), backoff));
         // A stale status may lack pods that were counted since. The write fails then, and none is run twice.
         let creates = matches!(steps.action, Action::Create(_));
@@ -62,13 +63,20 @@ impl Reconcile for Jobs {
         for PlannedEvent(kind, reason, message) in steps.events {
             self.control.events.note(&*job, kind, reason, "", message);
         }
+        // A success keeps its name while a late create could run it again.
+        let held_for = |pod: &Arc<PodView>| {
+            let name = pod.metadata.name.as_deref().filter(|_| phase_of(pod) == "Succeeded")?;
+            self.control.may_arrive_for(key, name)
+        };
+        let held = steps.release.iter().filter_map(held_for).min();
+        steps.release.retain(|pod| held_for(pod).is_none());
         let released = release(client, &steps.release, false).await;
         // Only the deletions at a Job's end rely on it.
         if released.is_ok() || !matches!(steps.action, Action::End(_)) {
             self.execute(&job, steps.action, in_doubt).await?;
         }
         released?;
-        Ok(steps.requeue_after.into_iter().chain(pause).min())
+        Ok(steps.requeue_after.into_iter().chain(pause).chain(held).min())
     }
 }
 
