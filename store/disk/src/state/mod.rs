@@ -33,6 +33,8 @@ pub use work_space::WorkSpace;
 pub use crate::compat::is_damage;
 use crate::fault::{Fault, Recorder};
 
+const STALL_POLL_INTERVAL: Duration = Duration::from_micros(250);
+
 /// A member's backend, shared by the readers and the single writer.
 pub struct State {
     db: DB,
@@ -164,6 +166,31 @@ impl State {
 
     /// Writes a batch atomically.
     pub fn write(&self, batch: &StateBatch) -> Result<(), StateError> {
+        let mut writes = self.encode(batch);
+        self.unflushed.fetch_add(writes.size_in_bytes() as u64, Relaxed);
+        while !self.try_write(writes)? {
+            while !self.try_write(WriteBatch::default())? {
+                std::thread::sleep(STALL_POLL_INTERVAL);
+            }
+            writes = self.encode(batch);
+        }
+        Ok(())
+    }
+
+    /// False during a write stall. RocksDB must not do the waiting: if a flush then meets a full disk,
+    /// the writer waits for the recovery, and the recovery for the writer.
+    fn try_write(&self, writes: WriteBatch) -> Result<bool, StateError> {
+        let mut options = WriteOptions::default();
+        options.disable_wal(true);
+        options.set_no_slowdown(true);
+        match self.db.write_opt(writes, &options) {
+            Ok(()) => Ok(true),
+            Err(error) if error.as_ref() == "Result incomplete: Write stall" => Ok(false),
+            Err(error) => Err(self.record_rocksdb_error(error)),
+        }
+    }
+
+    fn encode(&self, batch: &StateBatch) -> WriteBatch {
         const OP_OVERHEAD_BYTES: usize = 32;
         let op_bytes = |op: &StateOp| match op {
             StateOp::Put { key, value, .. } => key.len() + value.len() + OP_OVERHEAD_BYTES,
@@ -182,10 +209,7 @@ impl State {
                 StateOp::Delete { table, key } => writes.delete_cf(self.family(*table), key),
             }
         }
-        self.unflushed.fetch_add(writes.size_in_bytes() as u64, Relaxed);
-        let mut options = WriteOptions::default();
-        options.disable_wal(true);
-        self.db.write_opt(writes, &options).map_err(|error| self.record_rocksdb_error(error))
+        writes
     }
 
     /// Makes everything written so far durable.

@@ -14,7 +14,10 @@ const JOB_BYTES: u64 = 64 << 20;
 pub(super) const JOB_BYTES_MAX: u64 = JOB_BYTES + 2 * FILE_BYTES;
 
 pub(super) fn database_options() -> Options {
-    let mut options = Options::default();
+    // Twice the default, because a throttled write is charged again when it is repeated.
+    let mut options = Options::default()
+        .get_options_from_string("delayed_write_rate=32M")
+        .expect("the pinned RocksDB has this option");
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     // RocksDB's WAL is disabled, so all column families must be flushed together (APPLY-1).

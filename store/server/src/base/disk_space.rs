@@ -58,6 +58,8 @@ struct Inner {
     written: AtomicU64,
     step: u64,
     measurement_due: Notify,
+    /// What was free beyond a flush of all entries in the log, at the last measurement.
+    headroom: AtomicU64,
 }
 
 impl DiskSpace {
@@ -67,6 +69,7 @@ impl DiskSpace {
             written: 0.into(),
             step: segment_bytes / CHECKS_PER_SEGMENT,
             measurement_due: Notify::new(),
+            headroom: 0.into(),
         }))
     }
 
@@ -94,6 +97,26 @@ impl DiskSpace {
             std::mem::replace(&mut status.level, level) != level
         });
         self.level()
+    }
+
+    pub(crate) fn set_headroom(&self, bytes: u64) {
+        self.0.headroom.store(bytes, Relaxed);
+    }
+
+    /// Tells for each message of one replication stream, by its size, whether to take it. The leader
+    /// has more in flight than a measurement could stop, so on a full disk the stream ends when it has
+    /// used the headroom: once for the log, and once for the state.
+    pub(crate) fn admission(&self) -> impl FnMut(usize) -> bool + use<> {
+        let (space, mut budget) = (self.clone(), Some(u64::MAX));
+        move |bytes| {
+            budget = if space.level() < Level::Full {
+                Some(u64::MAX)
+            } else {
+                let headroom = space.0.headroom.load(Relaxed);
+                budget.and_then(|it| it.min(headroom).checked_sub(2 * bytes as u64))
+            };
+            budget.is_some() && !space.is_paused()
+        }
     }
 
     pub(crate) fn snapshot_did_not_fit(&self) {
@@ -201,6 +224,18 @@ mod tests {
         };
         assert!(!is_paused(Level::Scarce, false) && !is_paused(Level::Full, true));
         assert!(is_paused(Level::Full, false) && is_paused(Level::Exhausted, true));
+    }
+
+    #[test]
+    fn a_stream_to_a_full_follower_ends_before_the_next_measurement_could_stop_it() {
+        let space = DiskSpace::new(1 << 20);
+        let mut admits = space.admission();
+        assert!(admits(1_000));
+        space.set_headroom(100);
+        space.set_level(Level::Full);
+        space.set_refuses_writes(true);
+        assert_eq!([20, 20, 20].map(admits), [true, true, false]);
+        assert!(space.admission()(20));
     }
 
     #[test]

@@ -62,12 +62,15 @@ impl Room {
         measuring.await.ok().flatten()
     }
 
+    fn after(self, work: u64) -> u64 {
+        self.log.min(self.state.saturating_sub(work))
+    }
+
     /// A level ends only with half as much room again as it begins with.
     fn level(self, segment: u64, before: Level) -> Level {
-        let after = |work: u64| self.log.min(self.state.saturating_sub(work));
-        let spare = after(self.flush + self.jobs + self.deletions);
+        let spare = self.after(self.flush + self.jobs + self.deletions);
         let limits = [
-            (Level::Exhausted, after(self.flush), segment / 16),
+            (Level::Exhausted, self.after(self.flush), segment / 16),
             // Room for the deletions and compactions that free the disk.
             (Level::Full, spare, segment / 2),
             (Level::Scarce, spare, 3 * segment / 2),
@@ -83,7 +86,9 @@ impl Room {
 async fn measure(store: &Store, wal: &Wal, applier: &Applier) {
     let space = store.space();
     loop {
+        let unapplied = wal.bytes_after(store.applied_index());
         if let Some(room) = Room::measure(store, applier).await {
+            space.set_headroom(room.after(room.flush + unapplied));
             let before = space.level();
             let measured = room.level(store.config().wal_file_bytes, before);
             // First, because the new level makes the log start a segment.

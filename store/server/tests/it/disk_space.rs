@@ -3,8 +3,12 @@
 #![allow(clippy::unwrap_used, reason = "a test may")]
 
 use std::process::Command;
+use std::sync::mpsc;
+use std::time::Duration;
 
 use etcd_client::{Client, DeleteOptions, GetOptions};
+use kijabi_disk::state::State;
+use kijabi_machine::state::{StateBatch, Table};
 
 use crate::damage::random_bytes;
 use crate::rejoin::metric;
@@ -153,6 +157,8 @@ async fn one_full_member_leaves_the_writes_to_the_others_and_catches_up() {
     assert!(refusal.contains("there is no connection available"), "{refusal}");
 
     // Now the quorum needs it.
+    let applied = async || full.clone().status().await.unwrap().raft_applied_index();
+    let paused_at = applied().await;
     cluster.stop(2).await;
     eventually("a refusal", || async {
         let mut client = cluster.client(1).await;
@@ -160,6 +166,8 @@ async fn one_full_member_leaves_the_writes_to_the_others_and_catches_up() {
         matches!(answer.await, Ok(Err(error)) if error.contains(NO_SPACE))
     })
     .await;
+    // It lacks more than fits, and must stop short of the last byte.
+    eventually("it takes entries again", || async { applied().await > paused_at }).await;
     disks[0].mount("remount,size=200m");
     eventually("a put", || async { put(&mut cluster.client(0).await, 0).await.is_ok() }).await;
     assert_eq!(count(&cluster, 0).await, Some(300));
@@ -206,4 +214,24 @@ async fn short_disks_keep_the_log_for_a_member_that_restarts() {
     let snapshots = metric(cluster.member(follower), "etcd_network_snapshot_receive_success").await;
     assert_eq!(snapshots, 0);
     cluster.shutdown().await;
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_stalled_write_fails_when_a_flush_meets_a_full_disk() {
+    let disk = Disk::new();
+    let state = State::open(&disk.0.path().join("state")).unwrap();
+    let (sender, result) = mpsc::channel();
+    std::thread::spawn(move || {
+        let value = random_bytes(4 << 20);
+        let written = (0..100_u64).try_for_each(|number| {
+            let mut batch = StateBatch::default();
+            batch.put(Table::Meta, number.to_be_bytes(), value.clone());
+            state.write(&batch)
+        });
+        drop(state);
+        sender.send(written).unwrap();
+    });
+    let error = result.recv_timeout(Duration::from_secs(60)).unwrap().unwrap_err();
+    assert!(error.to_string().contains("No space left"), "{error}");
 }

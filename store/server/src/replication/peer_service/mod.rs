@@ -245,7 +245,7 @@ impl Peer for PeerService {
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let leader = sender(&request)?;
-        let space = self.0.parts.node.space.clone();
+        let space = &self.0.parts.node.space;
         if space.is_paused() {
             return Err(Status::resource_exhausted(PAUSED));
         }
@@ -259,7 +259,10 @@ impl Peer for PeerService {
         };
         let stop = self.0.parts.stop.clone();
         let requests = request.into_inner().take_until(async move { stop.wait().await });
-        let requests = requests.take_while(move |_| std::future::ready(!space.is_paused()));
+        let mut admits = space.admission();
+        let requests = requests.take_while(move |request| {
+            std::future::ready(admits(request.as_ref().map_or(0, prost::Message::encoded_len)))
+        });
         Ok(Response::new(Box::pin(incoming.serve(&self.0.raft, requests))))
     }
 
