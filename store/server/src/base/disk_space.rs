@@ -13,6 +13,8 @@ use super::ids::{MemberId, Term};
 
 /// Free space is measured this many times in each segment of the log.
 const CHECKS_PER_SEGMENT: u64 = 32;
+/// A replicated byte goes into the log and into the state, and as much again stays free.
+const HEADROOM_PER_BYTE: u64 = 4;
 /// How long a disk counts as full after a snapshot did not fit. The attempt itself leaves no trace.
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(30);
 
@@ -59,7 +61,7 @@ struct Inner {
     step: u64,
     measurement_due: Notify,
     /// What was free beyond a flush of all entries in the log, at the last measurement.
-    headroom: AtomicU64,
+    headroom: watch::Sender<u64>,
 }
 
 impl DiskSpace {
@@ -69,7 +71,7 @@ impl DiskSpace {
             written: 0.into(),
             step: segment_bytes / CHECKS_PER_SEGMENT,
             measurement_due: Notify::new(),
-            headroom: 0.into(),
+            headroom: watch::Sender::default(),
         }))
     }
 
@@ -100,20 +102,27 @@ impl DiskSpace {
     }
 
     pub(crate) fn set_headroom(&self, bytes: u64) {
-        self.0.headroom.store(bytes, Relaxed);
+        self.0.headroom.send_replace(bytes);
     }
 
     /// Tells for each message of one replication stream, by its size, whether to take it. The leader
-    /// has more in flight than a measurement could stop, so on a full disk the stream ends when it has
-    /// used the headroom: once for the log, and once for the state.
-    pub(crate) fn admission(&self) -> impl FnMut(usize) -> bool + use<> {
-        let (space, mut budget) = (self.clone(), Some(u64::MAX));
+    /// has more in flight than a measurement could stop, so on a full disk a stream has a budget.
+    pub(crate) async fn admission(&self) -> impl FnMut(usize) -> bool + use<> {
+        let (space, mut headroom) = (self.clone(), self.0.headroom.subscribe());
+        if self.level() >= Level::Full {
+            // The first may have begun before the last stream's entries were written.
+            for _ in 0..2 {
+                self.0.measurement_due.notify_one();
+                let _ = headroom.changed().await;
+            }
+        }
+        let mut budget = Some(u64::MAX);
         move |bytes| {
             budget = if space.level() < Level::Full {
                 Some(u64::MAX)
             } else {
-                let headroom = space.0.headroom.load(Relaxed);
-                budget.and_then(|it| it.min(headroom).checked_sub(2 * bytes as u64))
+                let cost = HEADROOM_PER_BYTE * bytes as u64;
+                budget.and_then(|it| it.min(*headroom.borrow()).checked_sub(cost))
             };
             budget.is_some() && !space.is_paused()
         }
@@ -226,16 +235,23 @@ mod tests {
         assert!(is_paused(Level::Full, false) && is_paused(Level::Exhausted, true));
     }
 
-    #[test]
-    fn a_stream_to_a_full_follower_ends_before_the_next_measurement_could_stop_it() {
+    #[tokio::test]
+    async fn a_stream_to_a_full_follower_has_the_budget_of_a_fresh_measurement() {
         let space = DiskSpace::new(1 << 20);
-        let mut admits = space.admission();
+        let mut admits = space.admission().await;
         assert!(admits(1_000));
         space.set_headroom(100);
         space.set_level(Level::Full);
         space.set_refuses_writes(true);
-        assert_eq!([20, 20, 20].map(admits), [true, true, false]);
-        assert!(space.admission()(20));
+        assert_eq!([10, 10, 10].map(admits), [true, true, false]);
+
+        let (admits, ()) = tokio::join!(space.admission(), async {
+            for headroom in [100, 60] {
+                space.measurement_due().await;
+                space.set_headroom(headroom);
+            }
+        });
+        assert_eq!([10, 10].map(admits), [true, false]);
     }
 
     #[test]

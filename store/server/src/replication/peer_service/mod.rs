@@ -259,7 +259,7 @@ impl Peer for PeerService {
         };
         let stop = self.0.parts.stop.clone();
         let requests = request.into_inner().take_until(async move { stop.wait().await });
-        let mut admits = space.admission();
+        let mut admits = space.admission().await;
         let requests = requests.take_while(move |request| {
             std::future::ready(admits(request.as_ref().map_or(0, prost::Message::encoded_len)))
         });
