@@ -20,7 +20,9 @@ pub(crate) async fn before_start(source: &Source, config: &Config) -> Result<(),
     }
     for url in &source.urls {
         if is_own(url, config).await {
-            return Err(format!("{url} is this member itself"));
+            return Err(format!(
+                "{url} is this member itself; beside its source, it needs other --listen-client-urls and --listen-peer-urls"
+            ));
         }
     }
     let mut failures = Vec::new();

@@ -8,7 +8,7 @@ import pytest
 from harness.commands import has
 from harness.lab import ROOT
 from harness.pages import blocks
-from harness.visitor import visit
+from harness.visitor import beside_an_etcd, visit
 from tools import demo_picture, figures
 
 TOUR = blocks(ROOT / "docs/tour.md")
@@ -19,7 +19,9 @@ TOUR = blocks(ROOT / "docs/tour.md")
 def test_the_readme_needs_only_make_up():
     # That command runs these tests.
     pasted = [re.sub("^make test .*", "", it, flags=re.M) for it in blocks(ROOT / "README.md")]
-    said = visit([*pasted, "pgrep 'kijabi|etcd' || echo none is left; wc -l <~/builds"], timeout=1100)
+    said = visit(
+        [*beside_an_etcd(pasted), "pgrep 'kijabi|etcd' || echo none is left; wc -l <~/builds"], timeout=1100
+    )
     assert re.search(r"^events delivered +[1-9]\d*, \d+/s", said, re.M), said
     has(said, "All checks passed", "== ready", "export PATH=")
     has(
@@ -45,6 +47,7 @@ def test_the_whole_tour_as_root():
     private = "for it in /var/lib/kijabi-lab /etc/netns; do mkdir -p $it; mount -t tmpfs none $it; done"
     said = visit([private, *TOUR, "test -e ~/builds || echo nothing was built"], user="root", timeout=1100)
     assert len(re.findall(r"^\S+-k8s +Ready", said, re.M)) >= 5, said
+    has(said, "m2-k8s", "configmap/survivor created")
     assert said.endswith("the lab is gone\nnothing was built\n")
 
 

@@ -38,6 +38,16 @@ def _prepare(user: str, brought: Mapping[str, Path | str]) -> str:
     return "\n".join([*lines, "mount -t tmpfs -o size=99g none /tmp; cd kijabi"])
 
 
+def beside_an_etcd(blocks: Iterable[str]) -> list[str]:
+    """The blocks, for a reader whose own etcd is on the default ports and in the variable. It gets no write."""
+    start = """export ETCDCTL_ENDPOINTS=127.0.0.1:2379
+        ~/.cache/kijabi/programs/bin/etcd --data-dir /tmp/own-etcd 2>/dev/null & own=$!
+        until ~/.cache/kijabi/programs/bin/etcdctl put own key >/dev/null 2>&1; do sleep 1; done
+        revision() { ETCDCTL_ENDPOINTS=127.0.0.1:2379 etcdctl get own -w fields | grep Revision; }
+        before=$(PATH=$PATH:~/.cache/kijabi/programs/bin revision)"""
+    return [start, *blocks, 'after=$(revision); test "$before" = "$after"; kill $own; wait $own || true']
+
+
 def visit(
     blocks: Iterable[str],
     user: str = "nobody",

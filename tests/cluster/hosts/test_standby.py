@@ -24,7 +24,8 @@ from harness.patroni import SCOPE, TTL, Inserter, Patroni, start_pair
 
 pytestmark = pytest.mark.third_party
 PAGE = "standby.md"
-FOLLOW, STATUS, PROMOTE = example(PAGE, "sh", "--standby-of").splitlines()
+FOLLOW, STATUS = example(PAGE, "sh", "--standby-of etcd-1").splitlines()
+PROMOTE = example(PAGE, "sh", "--stop-command").strip()
 
 
 def address(member):

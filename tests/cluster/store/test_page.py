@@ -18,7 +18,7 @@ from harness.lab import run
 from harness.members import KIJABI
 from harness.own_lab import third_party
 from harness.pages import ROOT, blocks, example, inline
-from harness.visitor import visit
+from harness.visitor import beside_an_etcd, visit
 
 PAGE, EXAMPLES = "store.md", ROOT / "examples/store"
 TOUR = "swapped: true\nmissed: green\nlocked\nalive: 0\n"
@@ -78,10 +78,10 @@ def test_the_page_from_top_to_bottom():
     refused = """kijabi kv get /other 2>&1 || true
         kijabi bench put --duration 1s 2>&1 || true
         env -u ETCDCTL_USER kijabi kv get /app/color 2>&1 || true
-        curl -sS --cacert ca.crt -d '{"name": "root", "password": ""}' https://127.0.0.1:2379/v3/auth/authenticate
+        curl -sS --cacert ca.crt -d '{"name": "root", "password": ""}' https://127.0.0.1:23790/v3/auth/authenticate
         ETCDCTL_USER=root:$ROOT_PASSWORD kijabi kv get /app/color"""
     pasted = page_with({STARTED: "\n".join(copy), LOGGED_IN: refused})
-    said = visit([*pasted, "pgrep kijabi || echo none is left"], timeout=300)
+    said = visit([*beside_an_etcd(pasted), "pgrep kijabi || echo none is left"], timeout=300)
     has(
         said,
         "OK\ngreeting\nhello\n",
@@ -97,10 +97,10 @@ def check_client(command, brought, user="nobody"):
     """It runs wherever the page leaves its reader, and with etcdctl's other forms of the variables."""
     plain = [
         "",
-        "ETCDCTL_ENDPOINTS=127.0.0.1:2379",
-        "ETCDCTL_ENDPOINTS=http://127.0.0.1:2380,http://127.0.0.1:2381",
+        "ETCDCTL_ENDPOINTS=http://127.0.0.1:23790",
+        "ETCDCTL_ENDPOINTS=http://127.0.0.1:23791,http://127.0.0.1:23792",
     ]
-    secure = ["", "ETCDCTL_ENDPOINTS=127.0.0.2:2379", "ETCDCTL_USER=app ETCDCTL_PASSWORD=$APP_PASSWORD"]
+    secure = ["", "ETCDCTL_ENDPOINTS=127.0.0.2:23790", "ETCDCTL_USER=app ETCDCTL_PASSWORD=$APP_PASSWORD"]
     wrong = f"\nETCDCTL_USER=app:wrong {command} 2>&1 || echo it has failed"
     plain, secure = ("\n".join(f"{variables} {command}" for variables in it) for it in (plain, secure))
     pasted = [it for it in page_with({STARTED: plain, LOGGED_IN: secure + wrong}) if "kijabi bench" not in it]
@@ -132,7 +132,10 @@ def test_the_commands_of_the_compose_file_form_a_cluster(servers):
 def test_python():
     command = inline(PAGE, "client.py").replace("python3", sys.executable).replace("=packages", "=~/packages")
     # The interpreter that fits the packages may be closed to other users.
-    check_client(command, {"packages": CLIENTS / "python-aetcd-1.0"}, user="root")
+    brought = {"packages": CLIENTS / "python-aetcd-1.0"}
+    check_client(command, brought, user="root")
+    on_default_port = "kijabi store local & until kijabi kv status; do sleep 1; done"
+    has(visit([blocks(PAGE)[0], on_default_port, command], "root", brought), TOUR)
 
 
 def test_reflection(local):
@@ -166,7 +169,7 @@ def test_rust_with_only_etcd_client(tmp_path):
     brought = {"client": target / "debug/store-example"}
     check_client("~/client", brought)
     has(
-        visit([block(STARTED), "ETCDCTL_ENDPOINTS=127.0.0.1:1,127.0.0.1:2379 ~/client"], brought=brought),
+        visit([block(STARTED), "ETCDCTL_ENDPOINTS=127.0.0.1:1,127.0.0.1:23790 ~/client"], brought=brought),
         TOUR,
     )
 
@@ -208,3 +211,14 @@ def test_the_stateful_set_keeps_its_writes_through_a_rolling_restart(api, kubect
     assert kubectl("get pods -o jsonpath={..restartCount}") == "0 0 0" and len(written) > 3
     for pod in range(3):
         assert set(kubectl(f"exec store-{pod} -- kijabi kv get '' --prefix --keys-only").split()) == written
+
+
+def test_a_standby_on_the_machine_of_its_source():
+    follow = example("standby.md", "sh", "--standby-of 127.0.0.1")
+    read = "etcdctl get own --consistency=s"
+    said = visit(
+        beside_an_etcd(
+            [blocks(PAGE)[0], f"unset ETCDCTL_ENDPOINTS; {follow}", f"{read} --endpoints 127.0.0.1:23790"]
+        )
+    )
+    has(said, "following", "own\nkey\n")

@@ -126,6 +126,9 @@ pub fn deletions(args: &flags::Deletions) -> anyhow::Result<()> {
         }
         None => eprintln!("the archived revisions have no deletion of these keys"),
     }
+    eprintln!(
+        "a deletion is found only once it is archived, which takes up to the archiver's --max-lag"
+    );
     ensure!(result.faults.is_empty(), "not all was searched: {}", result.faults.join("; "));
     Ok(())
 }

@@ -11,7 +11,8 @@ use super::{Promote, status};
 use crate::backup::store_bump;
 use crate::output::say;
 
-const PENDING: &str = "The source may still be fenced: run this command again, or add --abort";
+const PENDING: &str =
+    "The source may still be fenced, and refuse writes: run this command again, or add --abort";
 
 pub(super) async fn run(flags: &StoreFlags, args: &Promote) -> anyhow::Result<()> {
     let leader = &mut Leader::find(flags).await?;

@@ -118,8 +118,10 @@ async fn the_member_with_the_smallest_of_three_short_disks_is_freed_by_deletions
     let disks = [Disk::new(), Disk::new(), Disk::new()];
     disks[0].mount("remount,size=21m");
     let cluster = start(3, &disks).await;
+    // Through the member itself: if it lagged by a segment, it would need a snapshot.
     for number in 0..1_000 {
-        if put(&mut cluster.client(1).await, number).await.is_err_and(|it| it.contains(NO_SPACE)) {
+        let _ = put(&mut cluster.client(0).await, number).await;
+        if reports_no_space(&cluster, 0).await {
             break;
         }
     }
