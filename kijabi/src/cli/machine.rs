@@ -110,10 +110,10 @@ pub(crate) struct Machine {
     /// cluster can be restored. Off if not given.
     #[arg(long)]
     pub(crate) archive_dir: Option<Location>,
-    /// For how long a moment stays in the archive.
-    #[arg(long, value_name = "DURATION", default_value = backup_flags::ARCHIVE_KEEP, requires = "archive_dir",
+    /// For how long a moment stays in the archive. [default: as the archive has it, and 72h for a new one]
+    #[arg(long, value_name = "DURATION", requires = "archive_dir",
         value_parser = |text: &str| backup_flags::keep(text).map(|_| text.to_owned()))]
-    pub(crate) archive_keep: String,
+    pub(crate) archive_keep: Option<String>,
     /// Do not let `kijabi upgrade` replace this machine's program.
     #[arg(long)]
     pub(crate) no_remote_upgrade: bool,

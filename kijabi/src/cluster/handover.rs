@@ -29,9 +29,6 @@ pub(crate) struct Handover {
     /// The same for the archive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) archived_to: Option<String>,
-    /// That archive's window.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) archive_keep: Option<String>,
 }
 
 impl Handover {

@@ -150,14 +150,15 @@ pub(crate) struct Archive {
     /// The `AWS_…` variables for the bucket.
     #[serde(default, skip_serializing_if = "Variables::is_empty")]
     pub(crate) s3: Variables,
-    /// The window, such as 72h.
-    pub(crate) keep: String,
+    /// The window, such as 72h. Without it, the archive keeps the one that it has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) keep: Option<String>,
 }
 
 impl Archive {
-    pub(crate) fn window(&self) -> anyhow::Result<std::time::Duration> {
-        kijabi_store::backup::flags::keep(&self.keep)
-            .map_err(|why| anyhow!("--archive-keep: {why}"))
+    pub(crate) fn window(&self) -> anyhow::Result<Option<std::time::Duration>> {
+        let window = self.keep.as_deref().map(kijabi_store::backup::flags::keep);
+        window.transpose().map_err(|why| anyhow!("--archive-keep: {why}"))
     }
 }
 
@@ -385,7 +386,7 @@ mod tests {
             archive: Some(Archive {
                 folder: "/archive".parse().unwrap(),
                 s3: Variables::new(),
-                keep: "1h".into(),
+                keep: Some("1h".into()),
             }),
             ingress_ports: IngressPorts(0, 0),
         });

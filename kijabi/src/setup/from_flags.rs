@@ -202,10 +202,7 @@ pub(super) fn for_new_machine(
     // This machine would otherwise prune the cluster's archive by a default.
     let archive =
         cluster.get(table::ARCHIVE).and_then(|it| serde_json::from_value(it.clone()).ok());
-    own.settings
-        .control_plane
-        .iter_mut()
-        .for_each(|it| complete_archive(machine, it, archive.as_ref()));
+    own.settings.control_plane.iter_mut().for_each(|it| complete_archive(it, archive.as_ref()));
     let (set, typed) = (own.values(), typed(machine, own.values()));
     cluster.retain(|name, _| set.keys().chain(typed.keys()).all(|it| group(it) != group(name)));
     let scheduler = cluster.get(SCHEDULER).and_then(|it| File::of(it)?.text);
@@ -238,12 +235,14 @@ pub(super) fn of_backup(
     });
     let handover: Handover = serde_json::from_str(text).context(handover::NAME)?;
     handover.warn_of_differences();
-    let Handover { mut values, mut left_out, backups_to, archived_to, archive_keep, .. } = handover;
+    let Handover { mut values, mut left_out, backups_to, archived_to, .. } = handover;
     if let Some(folder) = backups_to {
         warn_not_resumed(machine, &folder);
     }
-    if let Some((folder, keep)) = archived_to.zip(archive_keep) {
-        check_archive(machine, &folder, &keep)?;
+    if let Some(folder) = archived_to.filter(|_| machine.archive_dir.is_none()) {
+        say(format_args!(
+            "[restore] the archive in {folder} is not resumed: see `kijabi settings set --archive-dir {folder}`"
+        ));
     }
     let mut files = Configuration::new(backup, settings.clone());
     files.scheduler = saved.text(SCHEDULER_FILE).map(str::to_owned);
@@ -276,22 +275,6 @@ pub(super) fn of_backup(
         ));
     }
     Ok(values)
-}
-
-/// A restore does not resume the backup's archive, and the default window must not prune it.
-fn check_archive(machine: &Machine, folder: &str, keep: &str) -> anyhow::Result<()> {
-    let Some(given) = &machine.archive_dir else {
-        say(format_args!(
-            "[restore] the archive in {folder} is not resumed: see `kijabi settings set \
-             --archive-dir {folder} --archive-keep {keep}`"
-        ));
-        return Ok(());
-    };
-    anyhow::ensure!(
-        given.to_string() != folder || machine.given.iter().any(|it| it == "archive-keep"),
-        "--archive-dir: also give --archive-keep, which was {keep} for this archive"
-    );
-    Ok(())
 }
 
 /// The edits that the flags make to an existing machine. `init` has further flags.
@@ -328,7 +311,7 @@ pub(super) async fn edits(
         }
     }
     let archive = now.settings.control_plane.as_ref().and_then(|it| it.archive.as_ref());
-    complete_archive(&machine, &mut plane, archive);
+    complete_archive(&mut plane, archive);
     (settings.cluster, settings.control_plane) = (cluster, Some(plane));
     let other = address.and_then(|given| given.iter().find(|it| own.iter().all(|own| own != *it)));
     settings.node_ip = other.unwrap_or(now.settings.node_ip);
@@ -355,12 +338,10 @@ pub(super) fn complete_schedule(
 }
 
 /// The same for an archive.
-fn complete_archive(machine: &Machine, plane: &mut ControlPlane, old: Option<&Archive>) {
+fn complete_archive(plane: &mut ControlPlane, old: Option<&Archive>) {
     let Some((new, old)) = plane.archive.as_mut().zip(old) else { return };
-    if machine.given.iter().all(|it| it != "archive-keep") {
-        new.keep.clone_from(&old.keep);
-    }
     if new.folder == old.folder {
+        new.keep = new.keep.take().or_else(|| old.keep.clone());
         keep_credentials(&mut new.s3, &old.s3);
     }
 }

@@ -73,6 +73,9 @@ pub(crate) struct Header {
     /// For how long archivers have written this archive.
     #[prost(uint64, tag = "23")]
     pub(crate) archived_ms: u64,
+    /// The window that an archiver was last given; 0 if none was.
+    #[prost(uint64, tag = "25")]
+    pub(crate) keep_ms: u64,
     /// A hash of its writer's host and endpoints. The same one means the same source.
     #[prost(fixed64, tag = "24")]
     pub(crate) writer: u64,
@@ -104,6 +107,12 @@ pub(crate) struct Header {
 }
 
 impl Header {
+    /// For how long a moment can be restored.
+    pub(crate) fn window(&self) -> std::time::Duration {
+        const DEFAULT_MS: u64 = 72 * 3_600_000;
+        std::time::Duration::from_millis(if self.keep_ms == 0 { DEFAULT_MS } else { self.keep_ms })
+    }
+
     /// Dates it. Time in which no archiver ran is not archived, nor is a jump of the clock.
     pub(crate) fn stamp(&mut self, now_ms: u64, interval_ms: u64) {
         self.archived_ms += now_ms.saturating_sub(self.written_ms).min(self.interval_ms);

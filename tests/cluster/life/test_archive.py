@@ -5,6 +5,7 @@ import json
 import os
 
 import pytest
+import yaml
 
 from harness import eventually
 from harness.api import Api
@@ -45,7 +46,7 @@ def test_all_masters_are_lost_after_a_rotation_of_the_encryption_key(cluster, ma
 
     heir = cluster.new_machine()
     said = heir.run(heir.setup_command(f"kijabi init --from-backup {place}"))
-    assert words(heir) == ["early", "late"] and f"--archive-dir {place} --archive-keep 72h" in said, said
+    assert words(heir) == ["early", "late"] and f"--archive-dir {place}`" in said, said
     heir.run(f"kijabi recover --force --from-backup {place} --to {before}")
     assert words(heir) == ["early"]
 
@@ -90,11 +91,15 @@ def test_a_recovery_keeps_the_archive_and_an_unfinished_rotation(cluster, master
     assert master.file("pki/ca.crt").read_text().count("BEGIN") == 1
     assert "no rotation" in master.run("kijabi certs rotate-ca --finish")
 
+    # The moment had a window of one hour, which must not return.
     settled(place, 2)
     master.power_off()
     heir = cluster.new_machine()
-    refusal = heir.attempt(heir.setup_command(f"kijabi init --from-backup {place} --archive-dir {place}"))[1]
-    assert "--archive-keep, which was 100h" in refusal, refusal
+    heir.run(heir.setup_command(f"kijabi init --from-backup {place} --to {before} --archive-dir {place}/"))
+    assert "keep" not in yaml.safe_load(heir.file("machine.yaml").read_text())["control-plane"]["archive"]
+    unreachable = "AWS_ENDPOINT_URL=http://127.0.0.1:1 AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b"
+    refusal = heir.attempt(f"{unreachable} kijabi backup drill s3://bucket/archive --to {before}")[1]
+    assert "refused" in refusal and "is none" not in refusal, refusal
 
 
 @long

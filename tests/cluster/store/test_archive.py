@@ -304,3 +304,12 @@ def test_in_s3(servers, source, monkeypatch, server):
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "a-wrong-one")
         code, said = attempt("kijabi", "backup", "archive", place, f"--endpoints={source.url}")
         assert code == 1 and f"cannot list {place}" in said, said
+
+
+def test_the_window_belongs_to_the_archive(source, place):
+    archiver = Archiver(source, place, "--keep=3s")
+    archiver.reaches(put(source, "a"))
+    archiver.stop()
+    last = max(place.glob("*.segment"))
+    Archiver(source, place)
+    eventually(lambda: not last.exists(), "pruning by the earlier window")

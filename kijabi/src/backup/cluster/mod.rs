@@ -230,8 +230,7 @@ fn files(data: &Path, keys: key_files::Files) -> anyhow::Result<BTreeMap<String,
     handover.backups_to = setting::of(&handover.values)?.map(|it| it.folder.to_string());
     handover.left_out.extend(handover.values.remove_entry(table::BACKUP).map(|it| it.0));
     let archive = handover.values.remove(table::ARCHIVE);
-    let field = |name: &str| Some(archive.as_ref()?.get(name)?.as_str()?.to_owned());
-    (handover.archived_to, handover.archive_keep) = (field("folder"), field("keep"));
+    handover.archived_to = archive.and_then(|it| Some(it.get("folder")?.as_str()?.to_owned()));
     if let Some(document) = &mut handover.document {
         document.values.remove(table::BACKUP);
         document.values.remove(table::ARCHIVE);
@@ -274,7 +273,7 @@ pub(crate) async fn fetch(
 ) -> anyhow::Result<Option<Fetched>> {
     let Some(from) = from else { return moment::without_backup(moment).map(|()| None) };
     let copy = || Fetched { path: data.join(DOWNLOAD), is_copy: true };
-    if let Some(archive) = moment::archive_at(from).await? {
+    if let Some(archive) = moment::archive_at(from, moment).await? {
         let fetched = copy();
         moment::write(&archive, moment, data, &fetched).await?;
         return Ok(Some(fetched));

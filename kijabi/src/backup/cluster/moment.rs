@@ -61,7 +61,10 @@ pub(super) fn without_backup(moment: Moment) -> anyhow::Result<()> {
 }
 
 /// The archive there, unless it is a backup's file.
-pub(super) async fn archive_at(location: &Location) -> anyhow::Result<Option<Folder>> {
+pub(super) async fn archive_at(
+    location: &Location,
+    moment: Moment,
+) -> anyhow::Result<Option<Folder>> {
     let folder = match location {
         Location::File(path) if !path.is_dir() => return Ok(None),
         _ => Folder::open(location, &variables())?,
@@ -69,7 +72,8 @@ pub(super) async fn archive_at(location: &Location) -> anyhow::Result<Option<Fol
     let is_archive = match (location, folder.list().await) {
         (Location::File(_), _) => true,
         // The key of a backup need not be allowed to list.
-        (_, listed) => listed.is_ok_and(|all| all.iter().any(|it| kijabi_archive::is_own(&it.0))),
+        (_, Err(_)) if moment == Moment::default() => false,
+        (_, listed) => listed?.iter().any(|it| kijabi_archive::is_own(&it.0)),
     };
     Ok(is_archive.then_some(folder))
 }
@@ -93,8 +97,8 @@ pub(super) async fn write(
         all.collect::<Result<Vec<Attachment>, _>>().context("the archive's keys and settings")?;
     let Attachment { mut description, mut files } = all.pop().with_context(|| {
         format!(
-            "{} has no keys and settings of a cluster for that moment, which only --archive-dir saves; \
-             `kijabi backup restore` restores the store alone",
+            "{} has no keys and settings of a cluster for that moment, which only --archive-dir saves, \
+             or a segment with them is damaged; `kijabi backup restore` restores the store alone",
             from.location()
         )
     })?;

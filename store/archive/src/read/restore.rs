@@ -54,6 +54,8 @@ struct Fetched {
     compacted: i64,
     auth: u64,
     attachments: Vec<Bytes>,
+    /// Faults of segments whose revisions the snapshot has. They may have had an attachment.
+    skipped: Vec<String>,
 }
 
 /// Writes the snapshot of a moment into the empty file `to`, without a sync. `work_dir` needs room
@@ -72,7 +74,7 @@ pub async fn restore(
         && request.timeline.is_none()
         && chains[0].snapshots[0].timeline != timeline
     {
-        warnings.push(format!("this is timeline {timeline}; earlier ones have the store before it was restored or replaced"));
+        warnings.push(format!("this is timeline {timeline}; earlier ones have the store before it was restored or replaced, or the other side of a split cluster"));
     }
     for base in chain.snapshots.iter().rev().filter(|it| request.target.is_after(it)) {
         let fetched = fetch(folder, &index, chain, base, request.target, work_dir).await?;
@@ -88,7 +90,8 @@ pub async fn restore(
                 "users and roles are those of {taken}, and were changed since: check them"
             ));
         }
-        let Fetched { spool, lengths, compacted, attachments, .. } = fetched;
+        let Fetched { spool, lengths, compacted, attachments, skipped, .. } = fetched;
+        warnings.extend(skipped.iter().map(|it| format!("{it}; a snapshot has its revisions")));
         let compacted = if request.keeps_history { compacted.min(revision) } else { revision };
         let plan = Plan { base: file, after: base.revision, spool, lengths, revision, compacted };
         warnings.extend(tasks::blocking(move || plan.write(to)).await??);
@@ -114,6 +117,7 @@ async fn fetch(
         compacted: 0,
         auth: base.auth,
         attachments: Vec::new(),
+        skipped: Vec::new(),
     };
     let (mut segments, mut broken) = (index.stream(folder, base.sequence..=chain.end), None);
     while let Some((sequence, read)) = segments.try_next().await? {
@@ -126,7 +130,7 @@ async fn fetch(
             // A fault among the segments that the snapshot has made needless does not count.
             Ok(it) if broken.is_some() && it.header.after >= base.revision => break,
             Ok(it) => {
-                broken = None;
+                fetched.skipped.extend(broken.take());
                 let has_passed_base = it.header.revision >= base.revision;
                 let is_complete = it.header.is_complete;
                 fetched.add(it).context("cannot write a work file")?;

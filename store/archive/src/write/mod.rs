@@ -54,8 +54,8 @@ pub type Attach = Arc<dyn Fn() -> anyhow::Result<Vec<u8>> + Send + Sync>;
 pub struct Options {
     /// The store.
     pub source: StoreFlags,
-    /// For how long a moment can be restored.
-    pub keep: Duration,
+    /// For how long a moment can be restored. `None` leaves the archive's window as it is.
+    pub keep: Option<Duration>,
     /// How far it may be behind. It writes a segment in half of this time.
     pub max_lag: Duration,
     /// Where a snapshot is downloaded to.

@@ -86,7 +86,6 @@ fn report_damage(archiver: &Archiver, name: &str, fault: &Fault) {
 }
 
 pub(super) async fn run(archiver: &Archiver) -> Infallible {
-    let period = (archiver.options.keep / 20).min(LIST_INTERVAL_MAX);
     let (mut ticks, mut retries) = (clock::every(archiver.interval()), AGAIN.retries());
     let (mut next_list, mut next_snapshot, mut listed) = (clock::now(), clock::now(), None);
     let mut checked = Checked::default();
@@ -97,7 +96,8 @@ pub(super) async fn run(archiver: &Archiver) -> Infallible {
         if clock::now() < next_list && state == listed {
             continue;
         }
-        (next_list, listed) = (clock::now() + period, state);
+        let keep = written.header.window();
+        (next_list, listed) = (clock::now() + (keep / 20).min(LIST_INTERVAL_MAX), state);
         let mut index = match Index::list(&archiver.folder).await {
             Ok(index) => index,
             Err(error) => {
@@ -110,7 +110,7 @@ pub(super) async fn run(archiver: &Archiver) -> Infallible {
         archiver.metrics.report(Task::Pruning, pruned.as_ref().err());
         index.snapshots.retain(|it, _| !checked.damaged.contains(it));
         index.segments.retain(|it, _| checked.hole != Some(*it));
-        if !is_snapshot_due(&index, &written.header, archiver.options.keep) {
+        if !is_snapshot_due(&index, &written.header, keep) {
             archiver.metrics.report(Task::Snapshots, None);
         } else if clock::now() < next_snapshot {
             next_list = next_list.min(next_snapshot);
@@ -189,16 +189,16 @@ async fn prune(
     last: &Header,
     checked: &mut Checked,
 ) -> anyhow::Result<()> {
-    let (folder, options) = (&archiver.folder, &archiver.options);
+    let (folder, keep) = (&archiver.folder, last.window());
     checked.damaged.retain(|it| index.snapshots.contains_key(it));
     let is_old = |it: &&Snapshot| {
         it.sequence > last.horizon
-            && Duration::from_millis(last.until.asked_ms.saturating_sub(it.time_ms)) >= options.keep
+            && Duration::from_millis(last.until.asked_ms.saturating_sub(it.time_ms)) >= keep
     };
     for base in index.snapshots.keys().rev().filter(is_old).copied().collect::<Vec<_>>() {
         let first = index::read(folder, base.sequence).await?;
         if first.is_ok_and(|it| {
-            it.header.chain == base.chain && is_before_window(&it.header, last, options.keep)
+            it.header.chain == base.chain && is_before_window(&it.header, last, keep)
         }) && checked.is_whole(archiver, base).await?
         {
             *archiver.horizon.lock() = (last.chain, base.sequence);

@@ -15,8 +15,7 @@ use crate::kv::Keys;
 /// The revision bump when it cannot be derived from the clock.
 pub(crate) const BUMP: u64 = 1_000_000_000;
 
-/// An archive's defaults.
-pub const ARCHIVE_KEEP: &str = "72h";
+/// The default of an archiver's `--max-lag`.
 pub const ARCHIVE_MAX_LAG: Duration = Duration::from_secs(10);
 
 /// How results are printed.
@@ -135,8 +134,9 @@ pub struct Archive {
     /// Directory, or s3://BUCKET/KEY.
     pub(crate) destination: Location,
     /// For how long a moment can be restored. Time in which no archiver ran does not count.
-    #[arg(long, value_name = "DURATION", default_value = ARCHIVE_KEEP, value_parser = keep)]
-    pub(crate) keep: Duration,
+    /// [default: as the archive has it, and 72h for a new one]
+    #[arg(long, value_name = "DURATION", value_parser = keep)]
+    pub(crate) keep: Option<Duration>,
     /// How far the archive may be behind; a file is written in half of this time.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = max_lag)]
     pub(crate) max_lag: Duration,
