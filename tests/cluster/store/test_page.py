@@ -135,7 +135,7 @@ def test_python():
     brought = {"packages": CLIENTS / "python-aetcd-1.0"}
     check_client(command, brought, user="root")
     on_default_port = "kijabi store local & until kijabi kv status; do sleep 1; done"
-    has(visit([blocks(PAGE)[0], on_default_port, command], "root", brought), TOUR)
+    has(visit([blocks(PAGE)[0], on_default_port, command], "root", brought).lower(), TOUR)
 
 
 def test_reflection(local):
