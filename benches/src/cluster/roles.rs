@@ -4,10 +4,11 @@ use std::fs::{self, File};
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use anyhow::Context as _;
 use kijabi_common::clock::{self, Instant};
+use kijabi_store_bench::child::isolated;
 use kijabi_store_bench::load::usage::{cpu_s, status_kib};
 use parking_lot::Mutex;
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
@@ -256,7 +257,7 @@ impl Roles {
         arguments: &[&str],
     ) -> anyhow::Result<()> {
         let log = File::create(self.log(role))?;
-        let child = Command::new(program)
+        let child = isolated(program)
             .args(arguments)
             .current_dir(&self.directory)
             .stdin(Stdio::null())

@@ -9,6 +9,8 @@
 #[doc(hidden)]
 pub mod chart;
 #[doc(hidden)]
+pub mod child;
+#[doc(hidden)]
 pub mod command;
 pub mod compare;
 #[doc(hidden)]

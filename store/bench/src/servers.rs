@@ -14,6 +14,7 @@ use kijabi_common::clock;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
+use crate::child::isolated;
 use crate::load::Common;
 use crate::load::probe::Probe;
 use crate::load::scenario::Measurement;
@@ -73,7 +74,7 @@ impl Program {
 
 /// The first line that `program` prints when it is given `flag`.
 pub(crate) async fn version_of(program: &Path, flag: &str) -> String {
-    let output = Command::new(program).arg(flag).kill_on_drop(true).output();
+    let output = Command::from(isolated(program)).arg(flag).kill_on_drop(true).output();
     let Ok(Ok(output)) = tokio::time::timeout(STOP_TIMEOUT, output).await else {
         return String::new();
     };
@@ -229,7 +230,7 @@ impl Cluster {
         for member in &self.members {
             let flags =
                 member.command.iter().filter(|it| IDENTITY.iter().any(|flag| it.starts_with(flag)));
-            let mut command = Command::new(&tool);
+            let mut command = Command::from(isolated(&tool));
             command.args(words.split(' ')).arg(snapshot).args(flags).kill_on_drop(true);
             let output = tokio::time::timeout(READY_TIMEOUT, command.output()).await??;
             let log = String::from_utf8_lossy(&output.stderr);
@@ -339,7 +340,7 @@ impl Drop for Cluster {
 }
 
 fn spawn(path: &Path, command: &[String], log: &Path) -> anyhow::Result<Child> {
-    Command::new(path)
+    Command::from(isolated(path))
         .args(command)
         .stdin(Stdio::null())
         .stdout(Stdio::null())

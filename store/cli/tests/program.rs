@@ -111,7 +111,11 @@ fn the_table_has_writes_reads_and_watches_with_ratios_and_the_peers_version() {
     let directory = tempdir().unwrap();
     // Under that name the program stands in for etcd.
     std::os::unix::fs::symlink(PROGRAM, directory.path().join("etcd")).unwrap();
-    let text = succeed(directory.path(), "bench store --members=1 --rounds=1");
+    let mut bench = command(directory.path(), "bench store --members=1 --rounds=1");
+    // Variables of the user's own etcd: a member that got them would refuse to start.
+    let output = bench.env("ETCD_NAME", "own").env("ETCD_WAL_DIR", "own").output().unwrap();
+    assert!(output.status.success() && !directory.path().join("own").exists(), "{output:?}");
+    let text = String::from_utf8(output.stdout).unwrap();
     let table: Vec<_> = text.lines().skip_while(|it| !it.starts_with("Throughput")).collect();
     assert!(table[0].contains(" Kijabi  etcd 3."), "{text}");
     let end_of_ratios = table[0].find("ratio").unwrap() + "ratio".len();

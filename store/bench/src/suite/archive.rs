@@ -14,6 +14,7 @@ use tokio::process::Command;
 use super::Run;
 use super::results::{Sample, Side};
 use super::single::{MANY_PUTS, fill, in_time};
+use crate::child::isolated;
 use crate::load::probe::Probe;
 use crate::load::usage::status_kib;
 use crate::servers::{Cluster, Program};
@@ -67,7 +68,7 @@ impl Run<'_> {
     }
 
     fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(&self.program);
+        let mut command = Command::from(isolated(&self.program));
         command.args(line.split(' ')).stdout(Stdio::null()).kill_on_drop(true);
         command
     }

@@ -13,6 +13,7 @@ use tokio::process::Command;
 use super::Run;
 use super::results::{Sample, Side};
 use super::single::{MANY_PUTS, fill, in_time};
+use crate::child::isolated;
 use crate::load::latency::Latencies;
 use crate::load::probe::Probe;
 use crate::load::usage::status_kib;
@@ -72,7 +73,8 @@ impl Run<'_> {
         let (copy, mirror) = match etcdctl {
             None => (self.standby_of(&source).await?, None),
             Some(etcdctl) => {
-                let (copy, mut mirror) = (self.single(etcd).await?, Command::new(etcdctl));
+                let (copy, mut mirror) =
+                    (self.single(etcd).await?, Command::from(isolated(etcdctl)));
                 mirror
                     .args(["make-mirror", "--endpoints"])
                     .args(source.endpoints())
@@ -160,7 +162,7 @@ impl Run<'_> {
         let copy = self.standby_of(&source).await?;
         let (memory, to) = (memory(&copy), Probe::new(copy.endpoints())?);
         let standby = |verb: &str| {
-            let mut command = Command::new(&self.program);
+            let mut command = Command::from(isolated(&self.program));
             command
                 .args(["standby", verb, "--endpoints"])
                 .args(copy.endpoints())
