@@ -76,8 +76,9 @@ impl Target {
 
 fn describe(chain: &Chain) -> String {
     let Snapshot { timeline, revision, time_ms, .. } = chain.snapshots[0];
-    let end =
-        chain.last.as_ref().map(|it| format!("{} ({})", it.revision, time(it.until.asked_ms)));
+    // The first mark is asked for before the snapshot is complete.
+    let end = chain.last.as_ref().map(|it| (it.revision, time(it.until.asked_ms.max(time_ms))));
+    let end = end.map(|(revision, time)| format!("{revision} ({time})"));
     let end = end.unwrap_or_else(|| "a damaged segment".to_owned());
     format!("timeline {timeline} from revision {revision} ({}) to {end}", time(time_ms))
 }
