@@ -1,6 +1,7 @@
 """docs/guides/store.md pasted, and examples/store run."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -78,7 +79,7 @@ def test_the_page_from_top_to_bottom():
     refused = """kijabi kv get /other 2>&1 || true
         kijabi bench put --duration 1s 2>&1 || true
         env -u ETCDCTL_USER kijabi kv get /app/color 2>&1 || true
-        curl -sS --cacert ca.crt -d '{"name": "root", "password": ""}' https://127.0.0.1:23790/v3/auth/authenticate
+        curl -sS --cacert ca.crt -d '{"name": "root", "password": ""}' https://127.0.0.1:17790/v3/auth/authenticate
         ETCDCTL_USER=root:$ROOT_PASSWORD kijabi kv get /app/color"""
     pasted = page_with({STARTED: "\n".join(copy), LOGGED_IN: refused})
     said = visit([*beside_an_etcd(pasted), "pgrep kijabi || echo none is left"], timeout=300)
@@ -97,10 +98,10 @@ def check_client(command, brought, user="nobody"):
     """It runs wherever the page leaves its reader, and with etcdctl's other forms of the variables."""
     plain = [
         "",
-        "ETCDCTL_ENDPOINTS=http://127.0.0.1:23790",
-        "ETCDCTL_ENDPOINTS=http://127.0.0.1:23791,http://127.0.0.1:23792",
+        "ETCDCTL_ENDPOINTS=http://127.0.0.1:17790",
+        "ETCDCTL_ENDPOINTS=http://127.0.0.1:17791,http://127.0.0.1:17792",
     ]
-    secure = ["", "ETCDCTL_ENDPOINTS=127.0.0.2:23790", "ETCDCTL_USER=app ETCDCTL_PASSWORD=$APP_PASSWORD"]
+    secure = ["", "ETCDCTL_ENDPOINTS=127.0.0.2:17790", "ETCDCTL_USER=app ETCDCTL_PASSWORD=$APP_PASSWORD"]
     wrong = f"\nETCDCTL_USER=app:wrong {command} 2>&1 || echo it has failed"
     plain, secure = ("\n".join(f"{variables} {command}" for variables in it) for it in (plain, secure))
     pasted = [it for it in page_with({STARTED: plain, LOGGED_IN: secure + wrong}) if "kijabi bench" not in it]
@@ -169,7 +170,7 @@ def test_rust_with_only_etcd_client(tmp_path):
     brought = {"client": target / "debug/store-example"}
     check_client("~/client", brought)
     has(
-        visit([block(STARTED), "ETCDCTL_ENDPOINTS=127.0.0.1:1,127.0.0.1:23790 ~/client"], brought=brought),
+        visit([block(STARTED), "ETCDCTL_ENDPOINTS=127.0.0.1:1,127.0.0.1:17790 ~/client"], brought=brought),
         TOUR,
     )
 
@@ -213,12 +214,45 @@ def test_the_stateful_set_keeps_its_writes_through_a_rolling_restart(api, kubect
         assert set(kubectl(f"exec store-{pod} -- kijabi kv get '' --prefix --keys-only").split()) == written
 
 
-def test_a_standby_on_the_machine_of_its_source():
+def beside_a_standby(*pasted):
     follow = example("standby.md", "sh", "--standby-of 127.0.0.1")
-    read = "etcdctl get own --consistency=s"
-    said = visit(
-        beside_an_etcd(
-            [blocks(PAGE)[0], f"unset ETCDCTL_ENDPOINTS; {follow}", f"{read} --endpoints 127.0.0.1:23790"]
-        )
+    return visit(
+        beside_an_etcd([blocks(PAGE)[0], f"unset ETCDCTL_ENDPOINTS; {follow}", *pasted]), timeout=300
     )
-    has(said, "following", "own\nkey\n")
+
+
+def test_the_examples_run_beside_a_standby_on_the_machine_of_its_source():
+    examples = [example(ROOT / "README.md", "sh", it) for it in ("store local", "--initial-cluster")]
+    read = "ETCDCTL_ENDPOINTS=127.0.0.1:22379 etcdctl get '' --prefix --consistency=s"
+    said = beside_a_standby(*examples, f"echo the copy has; {read}")
+    has(said, "following", "goodbye", "green")
+    assert said.endswith("the copy has\nown\nkey\n")
+
+
+def test_the_advice_after_a_failed_or_interrupted_promotion_lifts_the_fence():
+    failing = example("standby.md", "sh", "--stop-command").strip()
+    interrupted = failing.replace("./stop-etcd.sh", "'kill -INT $PPID; exec sleep 600'")
+    write = "ETCDCTL_ENDPOINTS=127.0.0.1:2379 etcdctl del nothing 2>&1"
+    said = beside_a_standby(
+        "export ETCDCTL_ENDPOINTS=127.0.0.1:22379",
+        *(
+            f"""until kijabi standby status >/dev/null; do sleep 1; done
+            {promote} 2>&1 || true
+            {write} || true
+            {promote} --abort
+            {write}"""
+            for promote in (failing, interrupted)
+        ),
+    )
+    fenced = ("add --abort", "corrupt cluster", "aborted: the source takes writes again")
+    has(said, "--stop-command has failed", *fenced, "interrupted.", *fenced)
+
+
+@pytest.mark.parametrize("page", [ROOT / "README.md", PAGE], ids=["readme", "guide"])
+def test_a_block_that_writes_names_its_own_store(page):
+    """Or else it would reach an etcd on the default port when it is pasted into a second shell."""
+    writes = re.compile(r"^(etcdctl|kijabi kv|kijabi bench (?!store|cluster))", re.M)
+    found = [(it, write.start()) for it in blocks(page) if (write := writes.search(it))]
+    assert found
+    for text, at in found:
+        assert re.search(r"^export .*ETCDCTL_ENDPOINTS=\S*:17790", text[:at], re.M), text

@@ -46,7 +46,7 @@ enum Format {
 #[derive(Args, Debug)]
 struct Promote {
     /// Shell command that stops all members of an etcd source; run once the copy is complete.
-    #[arg(long, value_name = "COMMAND", conflicts_with_all = ["force", "abort"])]
+    #[arg(long, value_name = "COMMAND", conflicts_with = "force")]
     stop_command: Option<String>,
     /// Take over from a lost source, without a fence. With --abort, at the endpoints of a fenced
     /// store: lift the fence of a lost standby.

@@ -5,6 +5,7 @@ use kijabi_common::clock;
 use kijabi_proto::standby::promote_request::Step;
 use kijabi_proto::standby::{PromoteRequest, Role};
 use kijabi_store_flags::StoreFlags;
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::connect::Leader;
 use super::{Promote, status};
@@ -37,6 +38,10 @@ pub(super) async fn run(flags: &StoreFlags, args: &Promote) -> anyhow::Result<()
         leader.record().role() == Role::Standby,
         "this store is no standby: give the standby's --endpoints"
     );
+    if args.abort && args.stop_command.is_some() {
+        say(format_args!("an abort does not run --stop-command"));
+    }
+    let mut interrupts = signal(SignalKind::interrupt()).context("cannot watch signals")?;
     let working = async {
         match (args.abort, args.force) {
             (true, _) => abort(leader).await,
@@ -45,9 +50,13 @@ pub(super) async fn run(flags: &StoreFlags, args: &Promote) -> anyhow::Result<()
         }
     };
     let timeout = args.timeout;
-    tokio::time::timeout(timeout, working)
-        .await
-        .map_err(|_| anyhow!("not done within {timeout:?}. {PENDING}"))?
+    tokio::select! {
+        biased;
+        done = tokio::time::timeout(timeout, working) => {
+            done.map_err(|_| anyhow!("not done within {timeout:?}. {PENDING}"))?
+        }
+        _ = interrupts.recv() => Err(anyhow!("interrupted. {PENDING}")),
+    }
 }
 
 fn request(step: Step) -> PromoteRequest {
