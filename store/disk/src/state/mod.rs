@@ -245,12 +245,17 @@ impl State {
     /// Total size of the SST files. Memtables are excluded, because they allocate in large blocks
     /// regardless of their content.
     pub fn size(&self) -> Result<u64, StateError> {
-        let mut size = 0;
+        self.sum("rocksdb.total-sst-files-size")
+    }
+
+    /// Adds up a numeric property of all column families.
+    fn sum(&self, property: &str) -> Result<u64, StateError> {
+        let mut sum = 0;
         for family in self.families() {
-            let files = self.db.property_int_value_cf(family, "rocksdb.total-sst-files-size");
-            size += files.map_err(|error| self.record_rocksdb_error(error))?.unwrap_or_default();
+            let value = self.db.property_int_value_cf(family, property);
+            sum += value.map_err(|error| self.record_rocksdb_error(error))?.unwrap_or_default();
         }
-        Ok(size)
+        Ok(sum)
     }
 
     /// Evicts the least recently used half of the block cache. Otherwise the blocks read in a burst

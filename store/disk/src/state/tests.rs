@@ -146,6 +146,18 @@ fn a_small_state_needs_little_work_space() {
 }
 
 #[test]
+fn what_rocksdb_has_flushed_by_itself_needs_no_room_for_a_flush() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = State::open(dir.path()).unwrap();
+    state.write(&batch(&[("a", &"v".repeat(3_000_000))])).unwrap();
+    assert!(state.work_space().unwrap().flush >= 3_000_000);
+    // This flushes first.
+    state.compact_files();
+    let after = state.work_space().unwrap();
+    assert!(after.flush < 100_000, "{after:?}");
+}
+
+#[test]
 fn a_long_scan_lets_go_of_replaced_files() {
     let dir = tempfile::tempdir().unwrap();
     let state = State::open(dir.path()).unwrap();

@@ -26,8 +26,11 @@ impl WorkSpace {
 impl State {
     /// What must stay free, so that no flush or compaction meets a full disk.
     pub fn work_space(&self) -> Result<WorkSpace, StateError> {
-        // RocksDB also flushes by itself, while a second set of memtables fills.
-        let flush = self.unflushed.load(Relaxed).min(2 * SIZES.write_buffer_bytes as u64);
+        // Both are too high: the counter misses RocksDB's own flushes, and memtables grow in blocks.
+        let unflushed =
+            self.unflushed.load(Relaxed).min(self.sum("rocksdb.cur-size-all-mem-tables")?);
+        // A second set of memtables fills during a flush.
+        let flush = unflushed.min(2 * SIZES.write_buffer_bytes as u64);
         // It gives a quarter of its threads to flushes, and at least one.
         let compactions = SIZES.background_jobs - (SIZES.background_jobs / 4).max(1);
         Ok(WorkSpace {

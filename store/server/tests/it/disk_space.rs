@@ -85,8 +85,8 @@ async fn reports_no_space(cluster: &Cluster, member: usize) -> bool {
 
 /// Puts through the first `members` until all report the alarm, and returns how many values fit.
 ///
-/// A flush that is ending counts both as a file and as reserved space. On disks this small, that can
-/// refuse writes for a moment when they are only a fifth full.
+/// The log, a running flush and the space reserved for it can fill disks this small for a moment, so
+/// an early refusal does not count.
 async fn fill(cluster: &Cluster, members: usize) -> usize {
     let (acknowledged, attempts) = (Cell::new(0), Cell::new(0));
     eventually("a refusal after 60 values, and the alarm", || async {
@@ -216,6 +216,8 @@ async fn short_disks_keep_the_log_for_a_member_that_restarts() {
     for number in 0..80 {
         put(&mut client, number).await.unwrap();
     }
+    // The leader keeps one segment for it, which the next 15 values nearly fill.
+    eventually("it has them all", || async { count(&cluster, follower).await == Some(80) }).await;
     cluster.stop(follower).await;
     // Too little for a second copy of the data, and for its rewriting.
     resize(&disks, 36);
