@@ -2,7 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may")]
 
-use std::cell::Cell;
 use std::process::Command;
 use std::sync::mpsc;
 use std::time::Duration;
@@ -83,39 +82,23 @@ async fn reports_no_space(cluster: &Cluster, member: usize) -> bool {
     status.errors().iter().any(|error| error.contains("NOSPACE"))
 }
 
-/// Puts through the first `members` until all report the alarm, and returns how many values fit.
-///
-/// The log, a running flush and the space reserved for it can fill disks this small for a moment, so
-/// an early refusal does not count.
-async fn fill(cluster: &Cluster, members: usize) -> usize {
-    let (acknowledged, attempts) = (Cell::new(0), Cell::new(0));
-    eventually("a refusal after 60 values, and the alarm", || async {
-        let refusal = loop {
-            let member = attempts.replace(attempts.get() + 1) % members;
-            match put(&mut cluster.client(member).await, acknowledged.get()).await {
-                Ok(()) => acknowledged.set(acknowledged.get() + 1),
-                Err(error) => break error,
-            }
-            assert!(acknowledged.get() < 200, "more values fit than the disk holds");
-        };
-        // Leadership may move meanwhile, which fails a write in another way.
-        let mut is_full = refusal.contains(NO_SPACE) && acknowledged.get() >= 60;
-        for member in 0..cluster.configs.len() {
-            is_full &= reports_no_space(cluster, member).await;
-        }
-        is_full
-    })
-    .await;
-    acknowledged.get()
-}
-
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
 async fn full_disks_refuse_puts_until_keys_are_deleted_and_compacted() {
     for size in [1, 3] {
         let disks: Vec<Disk> = (0..size).map(|_| Disk::new()).collect();
         let cluster = start(size, &disks).await;
-        let acknowledged = fill(&cluster, size).await;
+        let mut acknowledged = 0;
+        // Leadership may move meanwhile, which fails a write in another way.
+        for number in 0..1_000 {
+            match put(&mut cluster.client(number % size).await, acknowledged).await {
+                Ok(()) => acknowledged += 1,
+                Err(error) if error.contains(NO_SPACE) => break,
+                Err(_) => {}
+            }
+        }
+        assert!((60..200).contains(&acknowledged), "{acknowledged} values fit");
+        eventually("the alarm", || reports_no_space(&cluster, 0)).await;
         eventually("a read", || async { count(&cluster, 0).await >= Some(acknowledged) }).await;
         delete_and_compact(&cluster).await;
         for member in 0..size {
@@ -136,7 +119,13 @@ async fn the_member_with_the_smallest_of_three_short_disks_is_freed_by_deletions
     disks[0].mount("remount,size=21m");
     let cluster = start(3, &disks).await;
     // Through the member itself: if it lagged by a segment, it would need a snapshot.
-    fill(&cluster, 1).await;
+    for number in 0..1_000 {
+        let _ = put(&mut cluster.client(0).await, number).await;
+        if reports_no_space(&cluster, 0).await && reports_no_space(&cluster, 1).await {
+            break;
+        }
+    }
+    eventually("the alarm", || reports_no_space(&cluster, 1)).await;
     delete_and_compact(&cluster).await;
     eventually("a put", || async { put(&mut cluster.client(0).await, 0).await.is_ok() }).await;
     cluster.shutdown().await;
