@@ -231,7 +231,9 @@ def test_the_examples_run_beside_a_standby_on_the_machine_of_its_source():
 
 def test_the_advice_after_a_failed_or_interrupted_promotion_lifts_the_fence():
     failing = example("standby.md", "sh", "--stop-command").strip()
-    interrupted = failing.replace("./stop-etcd.sh", "'kill -INT $PPID; exec sleep 600'")
+    interrupted = [
+        failing.replace("./stop-etcd.sh", f"'kill -{it} $PPID; exec sleep 600'") for it in ("INT", "TERM")
+    ]
     write = "ETCDCTL_ENDPOINTS=127.0.0.1:2379 etcdctl del nothing 2>&1"
     said = beside_a_standby(
         "export ETCDCTL_ENDPOINTS=127.0.0.1:22379",
@@ -241,11 +243,11 @@ def test_the_advice_after_a_failed_or_interrupted_promotion_lifts_the_fence():
             {write} || true
             {promote} --abort
             {write}"""
-            for promote in (failing, interrupted)
+            for promote in (failing, *interrupted)
         ),
     )
     fenced = ("add --abort", "corrupt cluster", "aborted: the source takes writes again")
-    has(said, "--stop-command has failed", *fenced, "interrupted.", *fenced)
+    has(said, "--stop-command has failed", *fenced, *("interrupted.", *fenced) * 2)
 
 
 @pytest.mark.parametrize("page", [ROOT / "README.md", PAGE], ids=["readme", "guide"])

@@ -61,14 +61,15 @@ struct Promote {
 }
 
 pub fn run(standby: &Standby) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let done = runtime.block_on(async {
-        match &standby.command {
-            Command::Status { output } => status::run(&standby.flags, *output).await,
-            Command::Promote(args) => promote::run(&standby.flags, args).await,
+    let done = match &standby.command {
+        Command::Status { output } => {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let done = runtime.block_on(status::run(&standby.flags, *output));
+            // The lookup of another endpoint's name may still hang.
+            runtime.shutdown_background();
+            done
         }
-    });
-    // The lookup of another endpoint's name may still hang.
-    runtime.shutdown_background();
+        Command::Promote(args) => promote::run(&standby.flags, args),
+    };
     done.map_err(|error| anyhow!(visible(format!("{error:#}").as_bytes())))
 }

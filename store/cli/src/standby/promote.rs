@@ -5,17 +5,27 @@ use kijabi_common::clock;
 use kijabi_proto::standby::promote_request::Step;
 use kijabi_proto::standby::{PromoteRequest, Role};
 use kijabi_store_flags::StoreFlags;
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::connect::Leader;
 use super::{Promote, status};
 use crate::backup::store_bump;
 use crate::output::say;
+use crate::runtime;
 
 const PENDING: &str =
     "The source may still be fenced, and refuse writes: run this command again, or add --abort";
 
-pub(super) async fn run(flags: &StoreFlags, args: &Promote) -> anyhow::Result<()> {
+pub(super) fn run(flags: &StoreFlags, args: &Promote) -> anyhow::Result<()> {
+    runtime::run(|stop| async move {
+        tokio::select! {
+            biased;
+            done = attempt(flags, args) => done,
+            () = stop.wait() => Err(anyhow!("interrupted. {PENDING}")),
+        }
+    })
+}
+
+async fn attempt(flags: &StoreFlags, args: &Promote) -> anyhow::Result<()> {
     let leader = &mut Leader::find(flags).await?;
     if leader.record().role() == Role::Fenced {
         ensure!(
@@ -41,7 +51,6 @@ pub(super) async fn run(flags: &StoreFlags, args: &Promote) -> anyhow::Result<()
     if args.abort && args.stop_command.is_some() {
         say(format_args!("an abort does not run --stop-command"));
     }
-    let mut interrupts = signal(SignalKind::interrupt()).context("cannot watch signals")?;
     let working = async {
         match (args.abort, args.force) {
             (true, _) => abort(leader).await,
@@ -50,13 +59,9 @@ pub(super) async fn run(flags: &StoreFlags, args: &Promote) -> anyhow::Result<()
         }
     };
     let timeout = args.timeout;
-    tokio::select! {
-        biased;
-        done = tokio::time::timeout(timeout, working) => {
-            done.map_err(|_| anyhow!("not done within {timeout:?}. {PENDING}"))?
-        }
-        _ = interrupts.recv() => Err(anyhow!("interrupted. {PENDING}")),
-    }
+    tokio::time::timeout(timeout, working)
+        .await
+        .map_err(|_| anyhow!("not done within {timeout:?}. {PENDING}"))?
 }
 
 fn request(step: Step) -> PromoteRequest {
