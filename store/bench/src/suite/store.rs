@@ -10,6 +10,7 @@ use kijabi_store_flags::StoreFlags;
 
 use super::Run;
 use super::results::{BESIDE, Metric, REMOTE, Sample, Side};
+use crate::child::isolated;
 use crate::load::guest::Guest;
 use crate::load::probe::Probe;
 use crate::load::report::Extra;
@@ -332,7 +333,7 @@ impl Target<'_> {
     ) -> anyhow::Result<Throughput> {
         let used = || (total_cpu_s(&self.common.server_pid), ended_children_cpu_s());
         let (before, began) = (used(), clock::now());
-        let output = tokio::process::Command::new(program)
+        let output = tokio::process::Command::from(isolated(program))
             .arg(format!("--endpoints={}", self.common.endpoints.join(",")))
             .args(line.split(' '))
             .stdin(Stdio::null())
