@@ -169,6 +169,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_range_of_times_does_not_end_before_it_begins() {
+        let base =
+            Snapshot { sequence: 1, time_ms: 2_000, revision: 5, timeline: 1, chain: 1, auth: 0 };
+        for (asked_ms, end) in [(1_000, "02.000Z)"), (3_000, "03.000Z)")] {
+            let until = Mark { asked_ms, answered_ms: asked_ms, revision: 5 };
+            let last = Some(Header { revision: 5, until, ..Header::default() });
+            let text = describe(&Chain { snapshots: vec![base], end: 1, last });
+            assert!(text.ends_with(end), "{text}");
+        }
+    }
+
+    #[test]
     fn a_time_resolves_to_a_revision_without_later_writes_or_is_refused() {
         let marks = [(1_000, 5), (1_250, 5), (1_500, 8), (60_000, 8), (60_250, 9), (90_000, 20)];
         let marks = marks.map(|(asked_ms, revision)| Mark {
