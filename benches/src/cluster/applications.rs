@@ -180,7 +180,10 @@ mod tests {
         let _ = kijabi_net::tls::provider().install_default();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let client = Client::try_from(kube::Config::new(url.parse().unwrap())).unwrap();
+        let mut config = kube::Config::new(url.parse().unwrap());
+        // Otherwise kube demands the system's CAs, even for plain HTTP.
+        config.root_cert = Some(Vec::new());
+        let client = Client::try_from(config).unwrap();
         let _serving = tasks::spawn("server", async move {
             for status in ["200 OK", "200 OK", "403 Forbidden"] {
                 let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
