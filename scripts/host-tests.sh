@@ -18,6 +18,7 @@ KIJABI_BINARY=${KIJABI_BINARY:-$(scripts/build.sh)}
 # Now, because the tests have no route to a mirror.
 scripts/clients.sh >/dev/null
 KIJABI_NEW_RUNTIME=$(scripts/runtime.sh)
+PATH="$(dirname "$KIJABI_BINARY"):$PATH"
 export KIJABI_BINARY KIJABI_NEW_RUNTIME
 python=$(scripts/cluster-tests.sh python)
 cd tests/cluster/hosts
