@@ -169,10 +169,8 @@ def test_rust_with_only_etcd_client(tmp_path):
     assert "kijabi" not in (tmp_path / "rust/Cargo.lock").read_text()
     brought = {"client": target / "debug/store-example"}
     check_client("~/client", brought)
-    has(
-        visit([block(STARTED), "ETCDCTL_ENDPOINTS=127.0.0.1:1,127.0.0.1:17790 ~/client"], brought=brought),
-        TOUR,
-    )
+    first_is_down = "ETCDCTL_ENDPOINTS=127.0.0.1:1,127.0.0.1:17790 ~/client"
+    has(visit([blocks(PAGE)[0], block(STARTED), first_is_down], brought=brought), TOUR)
 
 
 @pytest.mark.third_party
