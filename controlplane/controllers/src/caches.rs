@@ -72,8 +72,19 @@ pub(crate) trait Watched:
 
 type StartWatch = Box<dyn FnOnce(&Client, &Shutdown) + Send>;
 
+/// A cache of any kind.
+pub(crate) trait AnyCache: Any + Send + Sync {
+    fn unsubscribe_all(&self);
+}
+
+impl<K: Watched> AnyCache for Cache<K> {
+    fn unsubscribe_all(&self) {
+        Cache::unsubscribe_all(self);
+    }
+}
+
 struct Entry {
-    cache: Arc<dyn Any + Send + Sync>,
+    cache: Arc<dyn AnyCache>,
     /// Taken when the watch starts.
     start: Option<StartWatch>,
 }
@@ -117,7 +128,8 @@ impl Caches {
             });
             Entry { cache, start: Some(start) }
         });
-        made.cache.clone().downcast().expect("each name belongs to one kind")
+        let cache: Arc<dyn Any + Send + Sync> = made.cache.clone();
+        cache.downcast().expect("each name belongs to one kind")
     }
 
     /// Starts the watches, after all controllers have subscribed, so that none misses a change. They
@@ -128,6 +140,11 @@ impl Caches {
                 start(client, term);
             }
         }
+    }
+
+    /// The caches that were asked for, by the names of their watches.
+    pub(crate) fn all(&self) -> Vec<(&'static str, Arc<dyn AnyCache>)> {
+        self.0.lock().iter().map(|(name, made)| (*name, made.cache.clone())).collect()
     }
 }
 

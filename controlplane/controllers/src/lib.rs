@@ -215,6 +215,25 @@ impl Context {
     }
 }
 
+/// Handlers hold the caches that call them. Unless they are dropped, each term's caches stay in memory.
+struct Subscriptions {
+    caches: Arc<Caches>,
+    object_counts: Arc<gc::ObjectCounts>,
+}
+
+impl Subscriptions {
+    fn of(context: &Context) -> Self {
+        Self { caches: context.caches.clone(), object_counts: Arc::default() }
+    }
+}
+
+impl Drop for Subscriptions {
+    fn drop(&mut self) {
+        self.caches.all().iter().for_each(|(_, cache)| cache.unsubscribe_all());
+        self.object_counts.unsubscribe_all();
+    }
+}
+
 /// Runs the controllers whenever this process is the leader, until `shutdown`.
 pub async fn run_tuned(
     options: Options,
@@ -230,16 +249,14 @@ pub async fn run_tuned(
     if let Some(signing) = &options.cluster_signing {
         signing.check().await.map_err(Error::ClusterSigning)?;
     }
-    let options = Arc::new(options);
     let election = Election {
         client: options.client.clone(),
         namespace: "kube-system",
         name: "kube-controller-manager",
         identity: options.identity.clone(),
     };
-    election
-        .run_paced(pace, &shutdown, |term| run_term(options.clone(), range, tuning, term))
-        .await;
+    let lead = |term| run_term(Context::new(&options, &term), &options, range, tuning);
+    election.run_paced(pace, &shutdown, lead).await;
     Ok(())
 }
 
@@ -247,7 +264,8 @@ pub async fn run_tuned(
 /// `shutdown`. For an API server under test.
 pub async fn run_garbage_collection(options: Options, shutdown: Shutdown) -> Result<(), Error> {
     let context = Context::new(&options, &shutdown);
-    let object_counts = Arc::new(gc::ObjectCounts::default());
+    let subscriptions = Subscriptions::of(&context);
+    let object_counts = subscriptions.object_counts.clone();
     namespace::start(&context.account("namespace-controller"), &object_counts);
     gc::start(&context.account("generic-garbage-collector"), object_counts);
     context.caches.watch(&context.client, &shutdown);
@@ -257,13 +275,13 @@ pub async fn run_garbage_collection(options: Options, shutdown: Shutdown) -> Res
 
 /// Runs all controllers with fresh caches for one term of leadership. Nothing writes after it
 /// returns.
-async fn run_term(options: Arc<Options>, range: nodeipam::Range, tuning: Tuning, term: Shutdown) {
-    let context = Context::new(&options, &term);
-    let identities = context.identities.clone();
+async fn run_term(context: Context, options: &Options, range: nodeipam::Range, tuning: Tuning) {
+    let (identities, term) = (context.identities.clone(), context.term.clone());
+    let subscriptions = Subscriptions::of(&context);
     // Subscribed before the watches start, so that no change is missed.
     serviceaccount::start(&context.account("service-account-controller"));
     rootca::start(&context.account("root-ca-cert-publisher"), &options.root_ca_pem);
-    let object_counts = Arc::new(gc::ObjectCounts::default());
+    let object_counts = subscriptions.object_counts.clone();
     accounttoken::start(&context, &options.root_ca_pem, &object_counts);
     nodeipam::start(&context.account("node-controller"), range);
     nodelifecycle::start(&context.account("node-controller"), options.node_monitor_grace_period);
@@ -316,4 +334,48 @@ async fn run_term(options: Arc<Options>, range: nodeipam::Range, tuning: Tuning,
     let workers = std::mem::take(&mut *context.workers.lock());
     // One that panicked has ended, too.
     let _ = futures::future::join_all(workers).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use kube::client::Body;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn nothing_of_a_term_stays_in_memory() {
+        let server = Arc::new(());
+        let clients = Arc::downgrade(&server);
+        let service = tower::service_fn(move |_: http::Request<Body>| {
+            let _held = &server;
+            std::future::pending::<Result<http::Response<Body>, Infallible>>()
+        });
+        let options = Options {
+            client: kube::Client::new(service, "default"),
+            anonymous_client: None,
+            root_ca_pem: String::new(),
+            cluster_cidr: "10.0.0.0/16".to_owned(),
+            cluster_signing: None,
+            identity: "a".to_owned(),
+            node_monitor_grace_period: NODE_MONITOR_GRACE_PERIOD,
+        };
+        let (term, tuning) = (Shutdown::new(), Tuning::default());
+        let range = nodeipam::Range::new(&options.cluster_cidr, tuning.node_prefixes).unwrap();
+        let context = Context::new(&options, &term);
+        let caches = context.caches.clone();
+        term.trigger();
+        run_term(context, &options, range, tuning).await;
+
+        let weak = |(name, cache)| (name, Arc::downgrade(&cache));
+        let mut alive: Vec<_> = caches.all().into_iter().map(weak).collect();
+        assert!(!alive.is_empty());
+        drop((caches, options));
+        // The paused clock advances once every task is idle or has ended.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        alive.retain(|(_, cache)| cache.strong_count() > 0);
+        assert_eq!(alive.iter().map(|(name, _)| *name).collect::<Vec<_>>(), [""; 0]);
+        assert_eq!(clients.strong_count(), 0, "a controller is alive");
+    }
 }

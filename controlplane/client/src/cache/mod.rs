@@ -131,6 +131,11 @@ impl<K: Resource + Send + Sync + 'static> Cache<K> {
         self.subscribers.write().push(Box::new(subscriber));
     }
 
+    /// Drops the handlers. One that holds this cache, even through another's handlers, keeps it alive.
+    pub fn unsubscribe_all(&self) {
+        self.subscribers.write().clear();
+    }
+
     /// Adds the key of every object that changes from now on to a queue.
     pub fn feed(&self, queue: &Arc<WorkQueue<Key>>) {
         let queue = Arc::clone(queue);

@@ -67,6 +67,13 @@ impl ObjectCounts {
         self.removal_listeners.write().push((kind, Box::new(listener)));
     }
 
+    /// Drops the listeners of all three kinds.
+    pub(crate) fn unsubscribe_all(&self) {
+        self.listeners.write().clear();
+        self.count_listeners.lock().clear();
+        self.removal_listeners.write().clear();
+    }
+
     /// How many objects of a resource there are in a namespace, if that is known.
     pub(crate) fn count(&self, group: &str, plural: &str, namespace: &str) -> Option<usize> {
         let state = self.state.lock();
