@@ -47,6 +47,12 @@ TEXT
 
 down() {
     [ -d "$folder" ] || return 0
+    local name data
+    # An interrupted pytest kills its workers before they have removed their tests' own labs.
+    touch "$folder/.labs"
+    while read -r name data; do
+        [ ! -d "$data/$name" ] || KIJABI_LAB=$name KIJABI_LAB_DATA=$data "$root/scripts/lab.sh" destroy </dev/null
+    done <"$folder/.labs"
     ip netns pids "$KIJABI_LAB-lan" | xargs -r kill -9
     "$root/scripts/lab.sh" destroy
 }
@@ -57,8 +63,10 @@ run() {
     for argument in "$@"; do
         [[ $argument =~ ^(--(durations|tb|color).*|-r.*|-[qvsx]+|[0-9]+)$ ]] || extent=partial
     done
-    export KIJABI_RESULTS=${KIJABI_RESULTS:-$folder/.results-$$}
+    export KIJABI_RESULTS=${KIJABI_RESULTS:-$folder/.results-$$} KIJABI_OWN_LABS=$folder/.labs
     : >"$KIJABI_RESULTS"
+    # pytest handles the signal, so without this the second pass would start.
+    trap 'exit 130' INT
     # pytest exits with 5 if it selected no test, which may be so in one of the two passes.
     pass() {
         on_master python3 -m pytest -q -p xdist.plugin -p pytest_timeout "$@" ||

@@ -73,6 +73,8 @@ class Lab:
     @contextlib.contextmanager
     def running(self, machine: str, *arguments: str) -> Iterator["Lab"]:
         """`arguments` are for `lab.sh up`. Meanwhile the calling thread is in the machine's network."""
+        with open(os.environ.get("KIJABI_OWN_LABS", os.devnull), "a") as labs:
+            print(self.name, self.folder.parent, file=labs)
         try:
             self.control("up", *arguments)
             with lab.network_of(f"/run/netns/{self.name}-{machine}"):
