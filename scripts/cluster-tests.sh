@@ -51,7 +51,9 @@ down() {
     # An interrupted pytest kills its workers before they have removed their tests' own labs.
     touch "$folder/.labs"
     while read -r name data; do
-        [ ! -d "$data/$name" ] || KIJABI_LAB=$name KIJABI_LAB_DATA=$data "$root/scripts/lab.sh" destroy </dev/null
+        [ -d "$data/$name" ] || continue
+        KIJABI_LAB=$name KIJABI_LAB_DATA=$data "$root/scripts/lab.sh" destroy </dev/null ||
+            echo "WARNING: $data/$name stays" >&2
     done <"$folder/.labs"
     ip netns pids "$KIJABI_LAB-lan" | xargs -r kill -9
     "$root/scripts/lab.sh" destroy
