@@ -349,7 +349,7 @@ mod tests {
         let server = Arc::new(());
         let clients = Arc::downgrade(&server);
         let service = tower::service_fn(move |_: http::Request<Body>| {
-            let _held = &server;
+            std::hint::black_box(&server);
             std::future::pending::<Result<http::Response<Body>, Infallible>>()
         });
         let options = Options {
