@@ -82,11 +82,17 @@ async fn connect(leader: &Leader) -> Result<Link, Error> {
 /// there. One that turns the standby away may well serve others, or have a successor.
 pub(super) async fn ask(leader: &Leader, url: &str) -> (Result<Link, Error>, bool) {
     let started = clock::now();
-    let asking = async {
+    let attempt = || async {
         let link = leader.source.connect(url).await?;
         leader.observe(&link).await.map(|_| link)
     };
-    let asked = asking.await;
+    // One unanswered call is not silence: it may have been lost with a connection that closed.
+    let (started, asked) = match attempt().await {
+        Err(Error::Source(error)) if error.has_code(Code::DeadlineExceeded) => {
+            (clock::now(), attempt().await)
+        }
+        asked => (started, asked),
+    };
     let answers = match &asked {
         // Another cluster or history.
         Err(Error::Blocked(_) | Error::Diverged(_)) => false,

@@ -219,6 +219,24 @@ async fn force_needs_a_lost_source_and_raises_the_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn one_unanswered_call_does_not_show_a_lost_source() {
+    let mut old = Cluster::primary(1).await;
+    let relay = Relay::start(old.url(0)).await;
+    let mut new = Cluster::standby(1, &relay.url).await;
+    let mut connections = relay.divert();
+    let ignore_one = async {
+        let unanswered = connections.recv().await;
+        connections.close();
+        unanswered
+    };
+    let (forced, _unanswered) = tokio::join!(new.step(Step::Force), ignore_one);
+    assert!(forced.unwrap_err().starts_with("the source is not lost"));
+    let _silent = relay.divert();
+    assert_eq!(new.step(Step::Force).await.unwrap().revision, RAISED);
+    tokio::join!(new.stop(), old.stop());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_promotion_waits_for_a_new_seed() {
     let mut old = Cluster::primary(1).await;
     let (mut writer, relay) = (client(old.url(0)).await, Relay::start(old.url(0)).await);

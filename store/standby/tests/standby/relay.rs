@@ -6,7 +6,7 @@ use kijabi_base::tasks::{self, Shutdown};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 /// How a gRPC message begins that has only a token.
 const FENCE: [u8; 6] = [0, 0, 0, 0, 9, 9];
@@ -17,6 +17,8 @@ struct Settings {
     connections: Shutdown,
     replacement: Option<(Vec<u8>, Vec<u8>)>,
     held_fence: Option<oneshot::Sender<Shutdown>>,
+    /// Takes the new connections, which are then not relayed.
+    diverted: Option<mpsc::UnboundedSender<TcpStream>>,
 }
 
 pub(crate) struct Relay {
@@ -34,6 +36,12 @@ impl Relay {
             (Arc::clone(&relay.settings), to.trim_start_matches("http://").to_owned());
         tasks::spawn_until("relay", relay.stop.clone(), async move {
             while let Ok((client, _)) = listener.accept().await {
+                if let Some(diverted) =
+                    settings.lock().diverted.as_ref().filter(|it| !it.is_closed())
+                {
+                    _ = diverted.send(client);
+                    continue;
+                }
                 let (cut, copying) = (
                     settings.lock().connections.clone(),
                     copy(client, to.clone(), Arc::clone(&settings)),
@@ -52,6 +60,13 @@ impl Relay {
 
     pub(crate) fn heal(&self) {
         self.settings.lock().connections = Shutdown::new();
+    }
+
+    /// Hands over the new connections, until the result is closed.
+    pub(crate) fn divert(&self) -> mpsc::UnboundedReceiver<TcpStream> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        self.settings.lock().diverted = Some(sender);
+        receiver
     }
 
     /// Resolves when the next request for a fence arrives, and holds it until the result is triggered.
