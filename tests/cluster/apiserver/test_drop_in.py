@@ -184,8 +184,8 @@ def test_clusters_start_from_a_saved_one(tmp_path):
         ("--save", "none/saved", "No such file"),
     ]:
         done = throwaway(tmp_path, flag, file, script="echo ran")
-        (line,) = done.stderr.splitlines()
-        assert done.returncode and not done.stdout and file in line and why in line
+        assert len(done.stderr.splitlines()) == 1, done.stderr
+        assert done.returncode and not done.stdout and file in done.stderr and why in done.stderr
 
 
 @pytest.mark.parametrize("why", ["plugins", "empty"])
