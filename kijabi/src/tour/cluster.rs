@@ -110,6 +110,18 @@ impl Cluster {
         futures::future::try_join_all(waits).await.map(drop)
     }
 
+    /// Fails if a master has ended by itself.
+    pub(super) fn check_masters(&mut self) -> anyhow::Result<()> {
+        for Master { name, process, .. } in &mut self.masters {
+            if let Some((child, _)) = process
+                && let Some(status) = child.try_wait()?
+            {
+                anyhow::bail!("{name} ended ({status})");
+            }
+        }
+        Ok(())
+    }
+
     fn spawn(&self, master: &Master) -> anyhow::Result<Child> {
         let Master { name, store, peer, api, .. } = master;
         let all: Vec<_> =

@@ -38,7 +38,10 @@ pub(crate) async fn run(stop: Shutdown) -> anyhow::Result<()> {
             () = stop.wait() => anyhow::bail!("interrupted"),
             _ = quit.recv() => anyhow::bail!("interrupted"),
             _ = hangup.recv() => anyhow::bail!("the terminal was closed"),
-            ended = steps(&mut cluster, nodes) => ended.inspect_err(|_| cluster.print_logs()),
+            ended = steps(&mut cluster, nodes) => {
+                // A step that needed a dead master fails with a less helpful error.
+                cluster.check_masters().and(ended).inspect_err(|_| cluster.print_logs())
+            }
         }
     })
     .await;
@@ -69,7 +72,7 @@ async fn steps(cluster: &mut Cluster, nodes: &Assembly) -> anyhow::Result<()> {
 
     heading("4. A typing error takes the application down");
     application::break_and_repair(cluster, &client).await?;
-    // Fails if one has ended meanwhile.
+    // Fails unless all are still ready.
     cluster.start_masters().await
 }
 
