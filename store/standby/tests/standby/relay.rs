@@ -18,7 +18,7 @@ struct Settings {
     replacement: Option<(Vec<u8>, Vec<u8>)>,
     held_fence: Option<oneshot::Sender<Shutdown>>,
     /// Takes the new connections, which are then not relayed.
-    diverted: Option<mpsc::UnboundedSender<TcpStream>>,
+    diverted: Option<mpsc::Sender<TcpStream>>,
 }
 
 pub(crate) struct Relay {
@@ -39,7 +39,7 @@ impl Relay {
                 if let Some(diverted) =
                     settings.lock().diverted.as_ref().filter(|it| !it.is_closed())
                 {
-                    _ = diverted.send(client);
+                    _ = diverted.try_send(client);
                     continue;
                 }
                 let (cut, copying) = (
@@ -63,8 +63,8 @@ impl Relay {
     }
 
     /// Hands over the new connections, until the result is closed.
-    pub(crate) fn divert(&self) -> mpsc::UnboundedReceiver<TcpStream> {
-        let (sender, receiver) = mpsc::unbounded_channel();
+    pub(crate) fn divert(&self) -> mpsc::Receiver<TcpStream> {
+        let (sender, receiver) = mpsc::channel(64);
         self.settings.lock().diverted = Some(sender);
         receiver
     }
