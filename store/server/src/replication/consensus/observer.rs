@@ -169,7 +169,8 @@ pub(crate) async fn observe(
         });
         listener.changed(before, now);
         if let Err(error) = running {
-            // In a graceful shutdown the receiver has been dropped by now.
+            // A graceful stop may have begun during this sample. It ends the task here.
+            tokio::task::yield_now().await;
             return fatal.stop(error.to_string());
         }
         if is_stopped {
