@@ -105,6 +105,13 @@ older_optimised() {
     if [ -n "${KIJABI_OLDER_OPTIMISED:-}" ]; then echo "$KIJABI_OLDER_OPTIMISED"; else scripts/released.sh optimised "$1"; fi
 }
 
+# The servers' data is below --out, and the record's path is too long for their sockets.
+speed() ( # FLAG...
+    out=$(mktemp -d -p /var/tmp)
+    trap 'cp -RT "$out" "$KIJABI_RECORD/$KIJABI_STAGE"; rm -rf "$out"' EXIT
+    scripts/bench.sh suite "--previous=$OLDER" "--out=$out" "$@"
+)
+
 build_arm64() {
     local rust target=$CARGO_TARGET_DIR/oldest
     rust=$(KIJABI_ARCH=arm64 scripts/oldest-rust.sh)
@@ -124,5 +131,5 @@ for name in KIJABI_{BINARY,OLDER_BINARY,OLDER_OPTIMISED,DIST,THIRD_PARTY,CONFORM
     [ -z "${!name:-}" ] || export "$name=$(realpath -ms "${!name}")"
 done
 export -f cannot_run install_for_tests needs_root in_lab without_lab first_hour rust_tests tool count_conformance \
-    build_go_example build_dist use_dist older_optimised build_arm64 is_debian container_obstacle as_root
+    build_go_example build_dist use_dist older_optimised speed build_arm64 is_debian container_obstacle as_root
 exec env -C tests/cluster python3 -m tools.stages "$@"

@@ -186,7 +186,7 @@ THIRD_PARTY = [
 ]
 
 WITH_PREVIOUS = ("dist", "previous")
-SPEED = 'scripts/bench.sh suite "--previous=$OLDER" "--out=$KIJABI_RECORD/$KIJABI_STAGE"'
+WITH_PREVIOUS_OPTIMISED = ("dist", "previous-optimised")
 RELEASE = [
     *in_halves(Stage("dist", "build_dist", provides="use_dist")),
     PREVIOUS_BUILD,
@@ -205,14 +205,10 @@ RELEASE = [
             provides=f"OLDER=$(older_optimised {PREVIOUS})",
         )
     ),
-    Stage("speed-loads", f"{SPEED} --sections=loads --load-rounds=2", ("dist", "previous-optimised")),
-    Stage("speed-disk", f"{SPEED} --sections=disk", ("dist", "previous-optimised")),
-    Stage(
-        "speed-others",
-        f"{SPEED} --sections=store,cluster,ingress,dns --rounds=2",
-        ("dist", "previous-optimised"),
-    ),
-    Stage("speed-lists", f"{SPEED} --sections=lists --rounds=1", ("dist", "previous-optimised")),
+    Stage("speed-loads", "speed --sections=loads --load-rounds=2", WITH_PREVIOUS_OPTIMISED),
+    Stage("speed-disk", "speed --sections=disk", WITH_PREVIOUS_OPTIMISED),
+    Stage("speed-others", "speed --sections=store,cluster,ingress,dns --rounds=2", WITH_PREVIOUS_OPTIMISED),
+    Stage("speed-lists", "speed --sections=lists --rounds=1", WITH_PREVIOUS_OPTIMISED),
     Stage("rust-api", f'older=$(scripts/released.sh source {PREVIOUS}); tool rust_api "$older"'),
     Stage("container-podman", "without_lab release/test_container.py", ("dist",)),
     Stage("container-docker", "needs_root; scripts/vm-tests.sh -k test_container", ("dist",)),
