@@ -62,6 +62,6 @@ fi
 [ -d "$cache/python-etcd3-0.12" ] || from_pypi_for_python python-etcd3-0.12 etcd3==0.12.0 protobuf==3.20.3 tenacity==6.3.1
 [ -d "$cache/python-aetcd-1.0" ] || from_pypi_for_python python-aetcd-1.0 aetcd==1.0.0
 [ -d "$cache/npm-etcd3-1.1" ] || from_npm npm-etcd3-1.1 etcd3@1.1.2
-[ -d "$cache/npm-kubernetes-1.4" ] || from_npm npm-kubernetes-1.4 @kubernetes/client-node@1.4.0
-[ -d "$cache/npm-biome-2.6" ] || from_npm npm-biome-2.6 @biomejs/biome@2.6.11 # lints the console's script
+[ -d "$cache/npm-kubernetes-2.0" ] || from_npm npm-kubernetes-2.0 @kubernetes/client-node@2.0.3
+[ -d "$cache/npm-biome-2.6" ] || from_npm npm-biome-2.6 @biomejs/biome@2.6.13 # lints the console's script
 echo "$cache"

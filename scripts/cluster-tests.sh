@@ -2,9 +2,11 @@
 # Runs the tests in tests/cluster against a lab; tests/cluster/README.md has the usage.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
-cd "$root/tests/cluster"
+cd "$root"
+source scripts/host.sh
+require_python
+cd tests/cluster
 export KIJABI_LAB="${KIJABI_LAB:-t$$}" KIJABI_LAB_DATA="${KIJABI_LAB_DATA:-/tmp/kj-lab}"
-source "$root/scripts/path.sh"
 source "$root/scripts/resources.sh"
 case ${1:-} in
     down | exec | python | format | lint) : "${KIJABI_BINARY:=${CARGO_TARGET_DIR:-$HOME/.cache/kijabi/target}/debug/kijabi}" ;;

@@ -10,15 +10,17 @@ can_be_root() {
     [ "$EUID" -eq 0 ] || sudo -n true 2>/dev/null || { [ -t 0 ] && command -v sudo >/dev/null && sudo -v; }
 }
 
-require_rust() {
-    local needed found
-    needed=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-    found=$(cargo --version 2>/dev/null | cut -d' ' -f2) || true
-    if ! printf '%s\n' "$needed" "$found" | sort -VC; then
-        echo "this needs Rust $needed or newer on the path (found: ${found:-none}); see https://rustup.rs" >&2
+require_version() { # LANGUAGE VERSION PROGRAM ADDRESS
+    local found
+    found=$("$3" --version 2>/dev/null | cut -d' ' -f2) || true
+    if ! printf '%s\n' "$2" "$found" | sort -VC; then
+        echo "this needs $1 $2 or newer on the path (found: ${found:-none}); see $4" >&2
         exit 1
     fi
 }
+
+require_rust() { require_version Rust "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)" cargo https://rustup.rs; }
+require_python() { require_version Python "$(<.python-version)" python3 https://www.python.org/downloads; }
 
 # Prints why root cannot run containers here, or nothing if it can.
 container_obstacle() {

@@ -22,7 +22,7 @@ mapfile -t directories < <(jq -r '.[].manifest_path | rtrimstr("/Cargo.toml")' <
 texts=$(find "${directories[@]}" -type f -regextype posix-extended \
     -iregex '.*/((un)?licen[sc]e|copying|copyright|notice)[^/]*' ! -name '*.rs' ! -name '*.toml' | sort)
 # A crate's own licence does not cover the sources that it bundles.
-for bundled in /rocksdb/LICENSE.Apache /rocksdb/LICENSE.leveldb '/c_src/mimalloc/.*LICENSE' /liblz4/lib/LICENSE; do
+for bundled in /rocksdb/LICENSE.Apache /rocksdb/LICENSE.leveldb /mimalloc/LICENSE /liblz4/lib/LICENSE; do
     grep -q "$bundled" <<<"$texts" || { echo "licences.sh: no crate has $bundled" >&2; exit 1; }
 done
 

@@ -119,6 +119,7 @@ build_arm64() {
         scripts/dist.sh "$target/dist"
 }
 
+require_python
 if [[ ! " $* " =~ \ (--list|--help|-h)\  ]]; then
     require_rust
     require_room 16000

@@ -60,7 +60,7 @@ if scripts/install.sh pip && scripts/cluster-tests.sh python >/dev/null; then
     stage "cluster tests" scripts/cluster-tests.sh alone "${chosen[@]}" -k 'not older-' || failed+=(cluster)
 else
     [ "${KIJABI_TEST_ALL:-}" != 1 ] || failed+=(pytest)
-    chosen=() obstacle+="${obstacle:+, and }no pytest"
+    chosen=() obstacle+="${obstacle:+, and }no pytest on Python $(<.python-version)"
 fi
 # Without pytest, a function with parameters counts as one test.
 count() { env -C tests/cluster grep -rh --include='test_*.py' --exclude-dir={hosts,release,vm} '^def test_' /dev/null "$@" | wc -l; }

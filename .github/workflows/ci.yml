@@ -25,15 +25,18 @@ env:
 jobs:
   check:
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      # The image has Debian's Python, which is older than the one in .python-version.
+      - uses: astral-sh/setup-uv@v7
+      - run: uv python install --default && uv python dir --bin >>"$GITHUB_PATH"
       - run: make check
 
-  # Needs a Debian host with Rust, as root, so it never runs for a pull request.
+  # Needs a Debian host with Rust and Python, as root, so it never runs for a pull request.
   test:
     if: vars.KIJABI_TEST_RUNNER != '' && github.event_name != 'pull_request'
     runs-on: ${{ vars.KIJABI_TEST_RUNNER }}
@@ -48,7 +51,7 @@ jobs:
     if: github.ref_type == 'tag' || github.event_name == 'workflow_dispatch'
     needs: check
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v5

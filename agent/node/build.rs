@@ -28,6 +28,8 @@ fn pause() {
     let output = PathBuf::from(std::env::var_os("OUT_DIR").expect("set by cargo")).join("pause");
     // Only the compiler is taken over: CFLAGS may ask for what needs a C library.
     let status = Command::new(cc::Build::new().get_compiler().path())
+        // C23, by the name that Debian's cross compiler knows, too.
+        .arg("-std=gnu2x")
         .args(["-Os", "-s", "-static", "-nostdlib", "-ffreestanding", "-fno-stack-protector"])
         .args(["-fno-pie", "-no-pie", "-Wl,--build-id=none", "pause/pause.c", "-o"])
         .arg(output)

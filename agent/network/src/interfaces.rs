@@ -23,7 +23,7 @@ pub struct Global {
 /// All global addresses; empty if they cannot be read.
 pub fn global_addresses() -> Vec<Global> {
     // In IPv6 the first flag means temporary.
-    let passing = Flags::Secondary | Flags::Deprecated | Flags::Dadfailed;
+    let passing = Flags::Secondary | Flags::Deprecated | Flags::DadFailed;
     let mut all = Vec::new();
     for device in Links::read_blocking(None).devices {
         all.extend(device.assigned.iter().filter(|it| it.is_global).map(|it| Global {

@@ -1,7 +1,7 @@
 //! All random numbers come from this module.
 #![allow(clippy::disallowed_methods, reason = "this is the seam")]
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// A random positive 63-bit number, as lease ids and member ids are.
 pub fn positive_i64() -> i64 {

@@ -53,7 +53,7 @@ pub(crate) fn start(context: &Context, pem: &str) {
 
 /// Named after its content, as by kube-controller-manager.
 fn bundle(pem: &str) -> ClusterTrustBundle {
-    let hash = format!("{:x}", Sha256::digest(pem));
+    let hash = base16ct::lower::encode_string(&Sha256::digest(pem));
     let name = format!("{}:{hash:.24}", SIGNER.replace('/', ":"));
     ClusterTrustBundle {
         metadata: ObjectMeta { name: Some(name), ..ObjectMeta::default() },

@@ -20,7 +20,7 @@ const INDEX: &[u8] = b"t";
 const POSITION_BYTES: usize = 16;
 
 /// A key of an object. Each change needs several, and few are too long for the stack.
-pub(crate) type Key = SmallVec<[u8; 128]>;
+pub(crate) type Key = SmallVec<u8, 128>;
 
 /// Identifies an object. No part contains a zero byte.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -107,7 +107,8 @@ impl Position {
 
 #[inline]
 fn joined(parts: &[&[u8]]) -> Key {
-    let mut key = Key::from_elem(0, parts.iter().map(|part| part.len()).sum());
+    let mut key = Key::new();
+    key.resize(parts.iter().map(|part| part.len()).sum(), 0);
     let mut rest = &mut key[..];
     for part in parts {
         let (room, after) = rest.split_at_mut(part.len());

@@ -185,7 +185,7 @@ impl Routes {
             || self.fallback.as_ref().is_some_and(|rule| rule.site.is_guarded());
         if has_guard {
             // A rewritten path is sent in its normalised form.
-            let sent = Some(path.sent.as_bytes()).filter(|_| !rule.pattern.rewrites);
+            let sent = (!rule.pattern.rewrites).then_some(path.sent.as_bytes());
             let readings =
                 [path.normal.as_slice(), path.lenient.as_slice()].into_iter().chain(sent);
             for other in readings.filter_map(|reading| find(reading, true)) {

@@ -156,7 +156,7 @@ impl Upstream {
                 UpstreamError::Connect(_) => {}
                 UpstreamError::Silent(_) if is_idempotent => {}
                 UpstreamError::Exchange(cause) if is_idempotent && !is_malformed(&*cause) => {
-                    again = again.or(Some(address).filter(|_| !is_fresh));
+                    again = again.or((!is_fresh).then_some(address));
                     is_fresh = true;
                 }
                 _ => break,

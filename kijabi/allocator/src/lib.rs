@@ -34,12 +34,6 @@ fn is_small(size: usize) -> bool {
     size <= SMALL_BYTES_MAX
 }
 
-/// Whether every block of mimalloc's is aligned enough. Asked for an alignment, as by [`MiMalloc`], it
-/// takes a larger block whenever the page that it uses for this size has run out.
-fn is_plain(layout: Layout) -> bool {
-    layout.align() <= size_of::<usize>()
-}
-
 /// Counts the `growth` if the allocation has succeeded.
 fn counted(block: *mut u8, growth: isize) -> *mut u8 {
     if !block.is_null() {
@@ -52,11 +46,7 @@ fn counted(block: *mut u8, growth: isize) -> *mut u8 {
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let block = unsafe {
-            match (is_small(layout.size()), is_plain(layout)) {
-                (true, true) => libmimalloc_sys::mi_malloc(layout.size()).cast(),
-                (true, false) => MiMalloc.alloc(layout),
-                (false, _) => System.alloc(layout),
-            }
+            if is_small(layout.size()) { MiMalloc.alloc(layout) } else { System.alloc(layout) }
         };
         counted(block, layout.size() as isize)
     }
@@ -85,9 +75,6 @@ unsafe impl GlobalAlloc for Allocator {
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         let block = match (is_small(layout.size()), is_small(size)) {
-            (true, true) if is_plain(layout) => unsafe {
-                libmimalloc_sys::mi_realloc(block.cast(), size).cast()
-            },
             (true, true) => unsafe { MiMalloc.realloc(block, layout, size) },
             (false, false) => unsafe { System.realloc(block, layout, size) },
             _ => unsafe {
@@ -118,10 +105,7 @@ pub fn give_back() {
         return;
     }
     LAST.set(Some(now));
-    #[allow(unsafe_code, reason = "a C function that may be called at any time, by any thread")]
-    unsafe {
-        libmimalloc_sys::mi_collect(true);
-    }
+    mimalloc::collect(true);
     #[cfg(target_env = "gnu")]
     trim_arenas(now);
 }
@@ -189,9 +173,9 @@ mod tests {
                 assert!(std::slice::from_raw_parts(block, from).iter().all(|byte| *byte == 0));
                 block.write_bytes(7, from);
                 let block = Allocator.realloc(block, layout(from), to);
-                let is_small = libmimalloc_sys::mi_is_in_heap_region(block.cast());
+                let is_small = mimalloc::sys::mi_any_heap_contains(block.cast());
                 assert_eq!(is_small, to <= SMALL_BYTES_MAX);
-                assert!(!is_small || libmimalloc_sys::mi_usable_size(block.cast()) >= to);
+                assert!(!is_small || mimalloc::usable_size(block) >= to);
                 let kept = std::slice::from_raw_parts(block, from.min(to));
                 assert!(kept.iter().all(|byte| *byte == 7), "{from} to {to}");
                 Allocator.dealloc(block, layout(to));

@@ -129,3 +129,17 @@ impl Components {
         self.ipv6_masquerade |= other.ipv6_masquerade;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_blank_section_is_empty_and_a_number_may_be_quoted() {
+        for text in ["kubelet:\ncontrollers:\n", "kubelet: null\ncontrollers: ~\n", "---\n"] {
+            assert_eq!(Components::parse(text).unwrap(), Components::default(), "{text}");
+        }
+        let quoted = Components::parse("controllers: {node-cidr-mask-size: '25'}").unwrap();
+        assert_eq!(quoted.controllers.node_cidr_mask_size, Some(25));
+    }
+}

@@ -30,8 +30,8 @@ pub(super) type Lists = BoxStream<'static, Vec<SocketAddr>>;
 
 /// The private and the external address of a control plane machine. No node can give itself that label.
 pub(crate) fn mapping(node: &Node) -> Option<(IpAddr, IpAddr)> {
-    Some((api::agent_of(node)?.ip(), reachability::external_address(node)?))
-        .filter(|_| reachability::is_master(node))
+    reachability::is_master(node)
+        .then_some((api::agent_of(node)?.ip(), reachability::external_address(node)?))
 }
 
 /// Where an API server with these CAs answers.

@@ -67,7 +67,7 @@ pub(super) async fn update_peer_url(data: &Path, settings: &Settings) -> Infalli
             }
         }
         if matches!(timeout(UPDATE_TIMEOUT, noted).await, Ok(Ok(()))) {
-            return pending().await;
+            pending::<Infallible>().await;
         }
         sleep(PAUSE).await;
     }
@@ -101,7 +101,7 @@ pub(super) async fn notify_workers(data: &Path, admin: &Client, own: SocketAddr)
     let former = AddressState::load(data).former;
     let former: Vec<_> = former.into_iter().map(|old| SocketAddr::new(old, own.port())).collect();
     if former.is_empty() {
-        return pending().await;
+        pending::<Infallible>().await;
     }
     let (mut rounds, mut is_described) = (0, false);
     loop {

@@ -151,7 +151,7 @@ impl Segment {
     pub(crate) fn encode(header: &Header, events: &[u8]) -> Bytes {
         let mut file = [&MAGIC[..], &[FORMAT], &[0; 32]].concat();
         file.extend(header.encode_length_delimited_to_vec());
-        file.extend(lz4_flex::compress_prepend_size(events));
+        file.extend(lz4_flex::block::compress_prepend_size(events));
         let sum = checksum(&file);
         file[8..HEAD_BYTES].copy_from_slice(sum.as_ref());
         file.into()
@@ -177,7 +177,8 @@ impl Segment {
         let damaged = || anyhow::anyhow!("{} has invalid events", Self::name(self.header.sequence));
         let size = lz4_flex::block::uncompressed_size(&self.body).ok();
         let (bytes, block) = size.filter(|it| it.0 <= SEGMENT_BYTES_MAX).ok_or_else(damaged)?;
-        let mut events = Bytes::from(lz4_flex::decompress(block, bytes).map_err(|_| damaged())?);
+        let mut events =
+            Bytes::from(lz4_flex::block::decompress(block, bytes).map_err(|_| damaged())?);
         while events.has_remaining() {
             visit(Event::decode_length_delimited(&mut events).map_err(|_| damaged())?)?;
         }

@@ -12,7 +12,7 @@ use kijabi_server::config::{self, Config, Options, Parsed};
 use kijabi_server::logging::LogError;
 
 use crate::host::Host;
-use crate::output::print;
+use crate::output::{print, say};
 use crate::{proxy, runtime};
 
 /// Parses `arguments` and runs the store. `program` is the command name for messages.
@@ -63,7 +63,7 @@ pub(crate) fn main(host: &Host, program: &str, arguments: &[OsString]) -> ExitCo
 async fn dry_run(host: &Host, config: Config) -> anyhow::Result<()> {
     (host.check_data_dir)(&config.data_dir)?;
     let found = kijabi_server::takeover::dry_run(&config).await;
-    print(&found.to_string());
+    say(format_args!("{}", found.to_string().trim_end()));
     anyhow::ensure!(found.is_clear(), "the dry run found problems");
     Ok(())
 }

@@ -124,9 +124,7 @@ impl Dialer {
 
     /// Connects now and returns the channel.
     pub async fn connect(self) -> Result<Channel, Error> {
-        // Without the box, Rust 1.90 cannot prove that this function's future is `Send`.
-        let connecting: std::pin::Pin<Box<dyn Future<Output = _> + Send>> =
-            Box::pin(self.endpoint.connect_with_connector(self.dial_config.connector()));
+        let connecting = self.endpoint.connect_with_connector(self.dial_config.connector());
         connecting.await.map_err(Error::root_cause)
     }
 

@@ -84,8 +84,5 @@ async fn dial_insecure(uri: Uri, files: &TlsFiles, timeout: Duration) -> anyhow:
         }
     });
     let endpoint = endpoint.connect_timeout(timeout).http2_keep_alive_interval(KEEP_ALIVE);
-    // Without the box, Rust 1.90 cannot prove that this function's future is `Send`.
-    let connecting: std::pin::Pin<Box<dyn Future<Output = _> + Send>> =
-        Box::pin(endpoint.connect_with_connector(connector));
-    Ok(connecting.await?)
+    Ok(endpoint.connect_with_connector(connector).await?)
 }

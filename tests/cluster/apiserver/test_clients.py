@@ -77,7 +77,7 @@ def namespace(module_api):
 
 
 def test_javascript_client(namespace):
-    run("node", DATA / "client.mjs", CLIENTS / "npm-kubernetes-1.4", namespace)
+    run("node", DATA / "client.mjs", CLIENTS / "npm-kubernetes-2.0", namespace)
 
 
 def test_python_client(namespace, tmp_path):

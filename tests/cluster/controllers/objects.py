@@ -127,7 +127,8 @@ class User:
         self.patch(f"Node/{name}", metadata={"annotations": managed})
 
     def pod(self, name: str, **spec: Any) -> None:
-        self.create(f"Pod/{name}", **template(**{"nodeName": NODE} | spec))
+        spec.setdefault("nodeName", NODE)
+        self.create(f"Pod/{name}", **template(**spec))
 
     def run(self, pod: str, ip: str = "10.1.0.1", ready: bool = True, phase: str = "Running") -> None:
         conditions = [{"type": "Ready", "status": str(ready), "lastTransitionTime": stamp()}]

@@ -91,7 +91,7 @@ class Load:
                     self.watched.add(number(item))
             except ApiError as error:
                 seen = None if error.code == 410 else seen
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 pass
 
     def _events(self, api, after):

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kijabi_common::tasks;
 use kijabi_faults::schedule::Link;
 use kijabi_simulation::kernel::with;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use tokio::time::sleep;

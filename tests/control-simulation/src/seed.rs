@@ -9,7 +9,7 @@ use kijabi_common::tasks;
 use kijabi_faults::generator;
 use kijabi_simulation::kernel::with;
 use kijabi_simulation::verdict::{fail, finish};
-use rand::Rng as _;
+use rand::RngExt as _;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 

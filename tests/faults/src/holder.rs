@@ -11,7 +11,7 @@ use kijabi_proto::v3electionpb::CampaignRequest;
 use kijabi_proto::v3electionpb::election_client::ElectionClient;
 use kijabi_proto::v3lockpb::LockRequest;
 use kijabi_proto::v3lockpb::lock_client::LockClient;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::time::timeout;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kijabi_common::tasks::Shutdown;
 use parking_lot::Mutex;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::sync::{Notify, RwLock};
 

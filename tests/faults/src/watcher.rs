@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 /// Replaces the seeds of [`seeded`]: `FIRST..END`.
 const SEEDS_VARIABLE: &str = "KIJABI_INTERLEAVE_SEEDS";

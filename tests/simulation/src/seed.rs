@@ -7,7 +7,7 @@ use std::time::Duration;
 use kijabi_faults::schedule::Step;
 use kijabi_faults::{Load, Members as _, Outcome};
 use kijabi_simulation::{boot, disable_fair_unlocking, trap_space_calls};
-use rand::Rng as _;
+use rand::RngExt as _;
 use tokio::sync::RwLock;
 use tracing_subscriber::filter::Targets;
 

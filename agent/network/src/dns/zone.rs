@@ -142,7 +142,7 @@ impl Zone {
         if spec.type_.as_deref() == Some("ExternalName") {
             let target = spec.external_name.as_deref().and_then(parse_name);
             let Some(target) = target.filter(|_| more.is_empty()) else { return Found::default() };
-            let alias = Some(target.clone()).filter(|_| query_type != RecordType::CNAME);
+            let alias = (query_type != RecordType::CNAME).then(|| target.clone());
             return Found {
                 alias,
                 ..Found::with(vec![record(name, RData::CNAME(rdata::CNAME(target)))])

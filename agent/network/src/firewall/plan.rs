@@ -52,7 +52,7 @@ impl Wanted {
             Hook::Forward => pods.iter().flat_map(ends).chain([translated]).collect(),
         };
         let prefix = format!("{}-", names.nft_table());
-        let digest = format!("{:x}", Sha256::digest(format!("{matches:?}")));
+        let digest = base16ct::lower::encode_string(&Sha256::digest(format!("{matches:?}")));
         Self { comment: format!("{prefix}{}", &digest[..4]), prefix, matches }
     }
 

@@ -8,13 +8,13 @@ use std::os::unix::net::UnixDatagram;
 
 use kijabi_common::ip::{Family, IpNet, OfFamily as _};
 use rtnetlink::packet_core::{
-    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkMessage,
-    Parseable,
+    Emitable as _, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST,
+    NetlinkMessage, Parseable,
 };
 use rtnetlink::packet_route::address::{
-    AddressAttribute, AddressFlags, AddressMessage, AddressScope, CacheInfo,
+    AddressAttribute, AddressCacheInfo, AddressFlags, AddressMessage, AddressScope,
 };
-use rtnetlink::packet_route::link::{LinkAttribute, LinkExtentMask, LinkFlags, LinkMessage};
+use rtnetlink::packet_route::link::{LinkAttribute, LinkExtMask, LinkFlags, LinkMessage};
 use rtnetlink::packet_route::neighbour::{
     NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
@@ -78,9 +78,8 @@ fn request(
 ) -> io::Result<()> {
     let mut message = NetlinkMessage::from(message);
     message.header.flags = NLM_F_REQUEST | flags;
-    message.finalize();
-    let mut bytes = vec![0; message.buffer_len()];
-    message.serialize(&mut bytes);
+    let mut bytes = Vec::new();
+    message.emit(&mut bytes).map_err(io::Error::other)?;
     Ok(netlink::exchange(socket, &bytes, visit)?)
 }
 
@@ -92,7 +91,7 @@ pub(super) fn read(families: &[Family]) -> io::Result<Links> {
     let (socket, mut routes) = (netlink::open(None)?, Vec::new());
     let mut devices = BTreeMap::<u32, Device>::new();
     let mut links = LinkMessage::default();
-    links.attributes.push(LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats]));
+    links.attributes.push(LinkAttribute::ExtMask(LinkExtMask::SkipStats));
     request(&socket, Message::GetLink(links), NLM_F_DUMP, |body| {
         devices.extend(LINK.decode::<LinkMessage>(body).map(|it| (it.header.index, device_of(it))));
     })?;
@@ -215,15 +214,15 @@ fn encode(change: &Change) -> io::Result<(Message, u16)> {
         Change::AddWireguard(name) => (Message::NewLink(LinkWireguard::new(name).build()), CREATE),
         Change::Set(name, setting) => (Message::NewLink(link(name, setting)?), 0),
         Change::Delete(name) => {
-            (Message::DelLink(LinkUnspec::new_with_index(index(name)?).build()), 0)
+            (Message::DelLink(LinkUnspec::new_with_ifindex(index(name)?).build()), 0)
         }
         Change::Address(name, net) => {
-            (Message::NewAddress(address(name, *net, AddressFlags::Nodad)?), REPLACE)
+            (Message::NewAddress(address(name, *net, AddressFlags::NoDad)?), REPLACE)
         }
         Change::ExpiringAddress(name, ip, seconds) => {
             let mut it =
-                address(name, (*ip).into(), AddressFlags::Nodad | AddressFlags::Noprefixroute)?;
-            let mut times = CacheInfo::default();
+                address(name, (*ip).into(), AddressFlags::NoDad | AddressFlags::NoPrefixRoute)?;
+            let mut times = AddressCacheInfo::default();
             (times.ifa_valid, times.ifa_preferred) = (*seconds, ip.family().pick(*seconds, 0));
             it.attributes.push(AddressAttribute::CacheInfo(times));
             (Message::NewAddress(it), REPLACE)
@@ -248,7 +247,7 @@ fn encode(change: &Change) -> io::Result<(Message, u16)> {
 }
 
 fn link(name: &str, setting: &Setting) -> io::Result<LinkMessage> {
-    let link = LinkUnspec::new_with_index(index(name)?);
+    let link = LinkUnspec::new_with_ifindex(index(name)?);
     Ok(match setting {
         Setting::Up => link.up().build(),
         Setting::Mtu(mtu) => link.mtu(*mtu).build(),
@@ -282,14 +281,14 @@ fn route(to: IpNet, hop: Option<&Hop>) -> io::Result<RouteMessage> {
     (header.kind, header.scope) = (RouteType::Unicast, RouteScope::Universe);
     attributes.push(RouteAttribute::Destination(to.addr().into()));
     match hop {
-        None => (header.kind, header.scope) = (RouteType::Unspec, RouteScope::NoWhere),
+        None => (header.kind, header.scope) = (RouteType::Unspec, RouteScope::Nowhere),
         Some(Hop::Device(name)) => {
             header.scope = to.family().pick(RouteScope::Link, RouteScope::Universe);
             attributes.push(RouteAttribute::Oif(index(name)?));
         }
         Some(Hop::Gateway(via)) => attributes.push(RouteAttribute::Gateway((*via).into())),
         Some(Hop::OnLink(name, via)) => {
-            header.flags = RouteFlags::Onlink;
+            header.flags = RouteFlags::OnLink;
             attributes.extend([
                 RouteAttribute::Gateway((*via).into()),
                 RouteAttribute::Oif(index(name)?),

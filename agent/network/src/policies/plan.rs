@@ -455,5 +455,5 @@ fn peer_id(namespace: &str, peer: &NetworkPolicyPeer) -> String {
 }
 
 fn digest(text: &str) -> String {
-    format!("{:x}", Sha256::digest(text))[..24].to_owned()
+    base16ct::lower::encode_string(&Sha256::digest(text))[..24].to_owned()
 }

@@ -66,7 +66,7 @@ pub(super) async fn accept(
 /// Answers calls until the client disconnects.
 pub(super) async fn serve(socket: UnixStream, methods: Methods) {
     let (from_client, to_client) = socket.into_split();
-    let (filtered, to_server) = tokio::io::simplex(FRAME_BYTES_MAX);
+    let (to_server, filtered) = tokio_util::io::simplex::new(FRAME_BYTES_MAX);
     let service = hyper::service::service_fn(move |request| answer(request, methods.clone()));
     let stream = TokioIo::new(tokio::io::join(filtered, to_client));
     tokio::select! {

@@ -6,7 +6,6 @@ use p521::ecdsa::signature::Signer as _;
 use p521::ecdsa::signature::hazmat::PrehashVerifier as _;
 use p521::pkcs8::{DecodePrivateKey as _, EncodePublicKey as _};
 use ring::digest;
-use rustls::crypto::ring::default_provider;
 use rustls::crypto::{CryptoProvider, KeyProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{
     AlgorithmIdentifier, InvalidSignature, PrivateKeyDer, SignatureVerificationAlgorithm,
@@ -16,6 +15,11 @@ use rustls::sign::{Signer, SigningKey};
 use rustls::{SignatureAlgorithm, SignatureScheme};
 
 type Algorithm = &'static dyn SignatureVerificationAlgorithm;
+
+#[expect(deprecated, reason = "ring lacks post-quantum key exchange; see ARCHITECTURE.md")]
+fn default_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
 
 /// ring's provider with these additions.
 pub(super) fn provider() -> CryptoProvider {

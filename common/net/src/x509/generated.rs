@@ -157,10 +157,8 @@ impl Chain {
 
     fn is_accepted(&self) -> bool {
         let [root, between @ .., leaf] = &self.certificates[..] else { panic!("too short") };
-        let (mut roots, algorithms) = (
-            Authorities::default(),
-            rustls::crypto::ring::default_provider().signature_verification_algorithms,
-        );
+        let (mut roots, algorithms) =
+            (Authorities::default(), crate::tls::provider().signature_verification_algorithms);
         let purpose = self.host.map_or(Purpose::Client, |_| Purpose::Server);
         roots.trust(root).is_ok()
             && roots.check(leaf, between, (purpose, UnixTime::now()), &algorithms).is_ok()

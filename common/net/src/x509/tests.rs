@@ -43,7 +43,7 @@ fn is_accepted(chain: &[CertificateDer<'_>]) -> bool {
     let [root, between @ .., leaf] = chain else { panic!("too short") };
     let mut authorities = Authorities::default();
     authorities.trust(root).unwrap();
-    let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+    let algorithms = crate::tls::provider().signature_verification_algorithms;
     authorities.check(leaf, between, (Purpose::Client, UnixTime::now()), &algorithms).is_ok()
 }
 

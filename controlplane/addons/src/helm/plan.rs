@@ -72,7 +72,11 @@ impl Chart<'_> {
         }
         let full = format!("{}.{}", self.namespace(), self.name());
         // Only a shortened one has the full length, so no other chart can be named like it.
-        if full.len() < ID_MAX { full } else { format!("{full:.30}{:.20x}", Sha256::digest(&full)) }
+        if full.len() < ID_MAX {
+            full
+        } else {
+            format!("{full:.30}{}", base16ct::lower::encode_string(&Sha256::digest(&full)[..10]))
+        }
     }
 
     /// Whether others in its namespace could change what helm installs.
@@ -268,7 +272,7 @@ impl Chart<'_> {
         // release.
         let inputs = json!([self.object["metadata"]["uid"], spec, self.config, secrets]);
         job["metadata"]["annotations"][HASH] =
-            format!("{:x}", Sha256::digest(inputs.to_string())).into();
+            base16ct::lower::encode_string(&Sha256::digest(inputs.to_string())).into();
         job["spec"] = json!({
             "backoffLimit": or(&spec["backOffLimit"], 1_000.into()),
             "template": {"metadata": {"labels": job["metadata"]["labels"]}, "spec": pod},

@@ -144,7 +144,7 @@ impl<'a> Addon<'a> {
 }
 
 pub(super) fn checksum(manifest: &str) -> String {
-    format!("{:x}", Sha256::digest(manifest))
+    base16ct::lower::encode_string(&Sha256::digest(manifest))
 }
 
 /// Resolves the object's path and defaults its namespace. `groups` caches discovery documents.

@@ -102,7 +102,9 @@ impl Object<'_> {
             .find(|it| self.wanted["apiVersion"] == it.0 && self.wanted["kind"] == it.1)?;
         Some((
             pointer,
-            format!("{:.16x}", Sha256::digest(self.wanted.pointer(pointer)?.to_string())),
+            base16ct::lower::encode_string(
+                &Sha256::digest(self.wanted.pointer(pointer)?.to_string())[..8],
+            ),
         ))
     }
 

@@ -127,7 +127,7 @@ pub(super) async fn mark_all(reader: &HistoryReader, ids: &[ObjectId]) -> Result
 
 async fn mark(reader: &HistoryReader, id: &ObjectId, lease: i64) -> Result<(), ApiError> {
     let (client, object) = (&reader.client, key_of(id));
-    let key = Key::object(ERASED, "", &format!("{:x}", Sha256::digest(&object)))?;
+    let key = Key::object(ERASED, "", &base16ct::lower::encode_string(&Sha256::digest(&object)))?;
     let mut expected = Revision(0);
     while let Cas::Changed(there) = client.replace(&key, expected, object.to_vec(), lease).await? {
         expected = there.map_or(Revision(0), |there| there.revision);

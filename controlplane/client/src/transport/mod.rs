@@ -159,7 +159,8 @@ mod tests {
     async fn serve(listener: tokio::net::TcpListener, accepted: Arc<AtomicUsize>) {
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-        let tls = rustls::ServerConfig::builder().with_no_client_auth();
+        let tls = rustls::ServerConfig::builder_with_provider(kijabi_net::tls::provider().into());
+        let tls = tls.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
         let mut tls = tls.with_single_cert(vec![made.cert.der().clone()], key).unwrap();
         tls.alpn_protocols = vec![b"h2".to_vec()];
         let tls = tokio_rustls::TlsAcceptor::from(Arc::new(tls));

@@ -55,7 +55,7 @@ pub(super) fn bytes(text: &str) -> Result<String, String> {
         Err(error) => {
             let at = match error {
                 base64::DecodeError::InvalidByte(at, _)
-                | base64::DecodeError::InvalidLastSymbol(at, _) => at,
+                | base64::DecodeError::InvalidLastSymbol { offset: at, .. } => at,
                 _ => compact.len() / 4 * 4,
             };
             Err(format!("illegal base64 data at input byte {at}"))

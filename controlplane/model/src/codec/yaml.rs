@@ -64,8 +64,8 @@ pub fn parse(text: &[u8]) -> Result<Document, String> {
     };
     let node = loop {
         match reader.next()? {
-            (Event::StreamStart | Event::DocumentStart(..), _) => {}
-            (Event::StreamEnd | Event::DocumentEnd, _) => break Node::Null,
+            (Event::StreamStart { .. } | Event::DocumentStart { .. }, _) => {}
+            (Event::StreamEnd { .. } | Event::DocumentEnd { .. }, _) => break Node::Null,
             (event, span) => break reader.node(event, span)?,
         }
     };
@@ -125,20 +125,20 @@ impl<'a> Reader<'a> {
     fn next(&mut self) -> Result<(Event<'a>, Span), String> {
         loop {
             match self.parser.next_event() {
-                Some(Ok((Event::Comment(..) | Event::Anchor(..), _))) => {}
+                Some(Ok((Event::Comment { .. } | Event::Anchor { .. }, _))) => {}
                 Some(Ok(found)) => return Ok(found),
                 Some(Err(error)) => {
                     let line = error.marker().line();
                     return Err(format!("yaml: line {line}: {}", error.info()));
                 }
-                None => return Ok((Event::StreamEnd, Span::default())),
+                None => return Err("yaml: unexpected end of stream".into()),
             }
         }
     }
 
     fn node(&mut self, event: Event<'a>, span: Span) -> Result<Node, String> {
         let (node, anchor) = match event {
-            Event::Alias(id) => {
+            Event::Alias { anchor_id: id, .. } => {
                 let Some(node) = self.anchors.get(&id).cloned() else {
                     let line = span.start.line();
                     return Err(format!("yaml: line {line}: anchor value contains itself"));
@@ -150,15 +150,16 @@ impl<'a> Reader<'a> {
                 }
                 return Ok(node);
             }
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Scalar { value: text, style, anchor_id, tag, .. } => {
                 // The parser ends a block with a line break even where the text has none.
-                let is_block = matches!(style, ScalarStyle::Literal | ScalarStyle::Folded);
+                let is_block =
+                    matches!(style, ScalarStyle::Literal { .. } | ScalarStyle::Folded { .. });
                 let is_cut = is_block && self.unfinished_line == Some(span.end.index());
                 let text = text.strip_suffix('\n').filter(|_| is_cut).unwrap_or(&text);
-                (scalar(text, style, tag.as_deref())?, anchor)
+                (scalar(text, style, tag.as_deref())?, anchor_id)
             }
-            Event::SequenceStart(_, anchor, _) => (self.nested(Self::sequence)?, anchor),
-            Event::MappingStart(_, anchor, _) => (self.nested(Self::mapping)?, anchor),
+            Event::SequenceStart { anchor_id, .. } => (self.nested(Self::sequence)?, anchor_id),
+            Event::MappingStart { anchor_id, .. } => (self.nested(Self::mapping)?, anchor_id),
             _ => return Err("yaml: did not find expected node content".into()),
         };
         if anchor != 0 {
@@ -182,7 +183,7 @@ impl<'a> Reader<'a> {
         let mut items = Vec::new();
         loop {
             match self.next()? {
-                (Event::SequenceEnd, _) => return Ok(Node::Array(items)),
+                (Event::SequenceEnd { .. }, _) => return Ok(Node::Array(items)),
                 (event, span) => items.push(self.node(event, span)?),
             }
         }
@@ -194,12 +195,14 @@ impl<'a> Reader<'a> {
         let mut seen: BTreeMap<String, (usize, bool)> = BTreeMap::new();
         loop {
             let (event, span) = self.next()?;
-            if event == Event::MappingEnd {
+            if matches!(event, Event::MappingEnd { .. }) {
                 return Ok(Node::Object(fields));
             }
             let line = span.start.line();
-            let is_merge =
-                matches!(&event, Event::Scalar(text, ScalarStyle::Plain, _, None) if text == "<<");
+            let is_merge = matches!(
+                &event,
+                Event::Scalar { value, style: ScalarStyle::Plain { .. }, tag: None, .. } if value == "<<"
+            );
             let key = self.node(event, span)?;
             let (event, span) = self.next()?;
             let value = self.node(event, span)?;
@@ -282,7 +285,7 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Node, Str
         let text = String::from_utf8(bytes).map_err(|_| "yaml: !!binary value is not UTF-8")?;
         return Ok(Node::String(text));
     }
-    if style != ScalarStyle::Plain && tag.is_empty() || tag == "str" {
+    if !matches!(style, ScalarStyle::Plain { .. }) && tag.is_empty() || tag == "str" {
         return Ok(Node::String(text.into()));
     }
     let node = plain(text);

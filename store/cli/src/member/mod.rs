@@ -174,8 +174,6 @@ fn environment(name: &str, member: &pb::Member, members: &[pb::Member]) -> Strin
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory as _;
-
     use super::*;
 
     #[test]

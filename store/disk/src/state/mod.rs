@@ -216,8 +216,7 @@ impl State {
     pub fn flush(&self) -> Result<(), StateError> {
         let before = self.unflushed.load(Relaxed);
         self.start_flush(true)?;
-        let _ =
-            self.unflushed.fetch_update(Relaxed, Relaxed, |now| Some(now.saturating_sub(before)));
+        let _ = self.unflushed.try_update(Relaxed, Relaxed, |now| Some(now.saturating_sub(before)));
         Ok(())
     }
 

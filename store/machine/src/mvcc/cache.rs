@@ -136,7 +136,7 @@ mod tests {
 
     use kijabi_interleave::{Job, exhaustive, seeded, together};
     use rand::rngs::SmallRng;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
     use crate::mvcc::fetch::Records;

@@ -124,7 +124,6 @@ impl<'a> Field<'a> {
 mod tests {
     use bytes::Bytes;
     use kijabi_proto::mvccpb::KeyValue;
-    use prost::Message as _;
 
     use super::*;
 

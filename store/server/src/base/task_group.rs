@@ -98,7 +98,7 @@ impl Wake for GroupWaker {
 
     fn wake_by_ref(self: &Arc<Self>) {
         let notify = |state| (state != IDLE).then_some(NOTIFIED);
-        if self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, notify).is_err() {
+        if self.state.try_update(Ordering::AcqRel, Ordering::Acquire, notify).is_err() {
             self.task.wake();
         }
     }

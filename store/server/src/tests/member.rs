@@ -18,7 +18,7 @@ use kijabi_machine::{Machine, Settings};
 use parking_lot::Mutex;
 use prost::Message as _;
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::model::Model;
 use crate::base::ids::{MemberId, Term};

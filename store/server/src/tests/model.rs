@@ -9,7 +9,7 @@ use kijabi_proto::command::{Batch, Command};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::mvccpb::event::EventType;
 use kijabi_proto::mvccpb::{Event, KeyValue};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];

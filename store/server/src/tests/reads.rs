@@ -8,7 +8,7 @@ use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kijabi_proto::mvccpb::KeyValue;
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::member::{Member, Planted, explore};
 use super::model::{Span, draw_key};

@@ -14,7 +14,7 @@ use kijabi_proto::standby::promotion::Phase;
 use kijabi_proto::standby::{Begin, Install, Part, Promotion, Revisions, Seal, Stage};
 use prost::Message as _;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 const SEEDS: u64 = 500;
 const STEPS: usize = 150;

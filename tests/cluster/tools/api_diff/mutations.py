@@ -80,7 +80,7 @@ def value_at(item: Json, path: FieldPath) -> Json:
     try:
         for step in path:
             item = item[step]
-    except (LookupError, TypeError):
+    except LookupError, TypeError:
         return ABSENT
     return item
 

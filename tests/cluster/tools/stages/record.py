@@ -76,7 +76,7 @@ class Record:
         try:
             fields = json.loads((self.home / (commit or self.name) / f"{stage}.json").read_text())
             return Result(**{"is_strict": False} | fields | {"verdict": Verdict(fields["verdict"])})
-        except (OSError, ValueError, TypeError, KeyError):
+        except OSError, ValueError, TypeError, KeyError:
             return None
 
     def write(self, stage: str, result: Result) -> None:

@@ -136,7 +136,7 @@ intercept! {
         Some(with(|kernel| kernel.add_waker()))
     }
 
-    fn write(descriptor: c_int, _bytes: *const u8, length: usize) -> isize {
+    fn write(descriptor: c_int, _bytes: *const libc::c_void, length: usize) -> isize {
         let Some(object) = object(descriptor) else {
             return returned(Err(capacity::grow(descriptor, |end| end + length as u64).err()?));
         };

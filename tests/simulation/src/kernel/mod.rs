@@ -146,7 +146,7 @@ impl Kernel {
 
     pub fn fill_random(&mut self, buffer: &mut [u8]) {
         let process = self.process();
-        rand::Rng::fill(&mut self.processes[process].entropy, buffer);
+        rand::RngExt::fill(&mut self.processes[process].entropy, buffer);
     }
 
     pub fn add_process(&mut self, machine: usize) -> usize {

@@ -9,7 +9,7 @@ use std::os::unix::fs::{DirEntryExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 const SECTOR_BYTES: usize = 512;
@@ -66,7 +66,7 @@ impl Storage {
         if succeeded {
             file.durable = file.without_forgotten(cached);
         } else {
-            let pages = cached.chunks(PAGE_BYTES).zip(file.durable.chunks_exact(PAGE_BYTES));
+            let pages = cached.chunks(PAGE_BYTES).zip(file.durable.as_chunks::<PAGE_BYTES>().0);
             file.forgotten.extend(pages.enumerate().filter(|(_, it)| it.0 != it.1).map(|it| it.0));
         }
         Ok(())

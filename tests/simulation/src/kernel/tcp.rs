@@ -6,7 +6,7 @@ use std::io::Read as _;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use kijabi_faults::schedule::Link;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::poll::Object;
 use super::{Event, Kernel, MICROSECOND, MILLISECOND, Outcome, SECOND, names};

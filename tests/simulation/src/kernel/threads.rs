@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rustix::thread::futex;
 
 use super::{Event, HEAP, Kernel, MICROSECOND, MILLISECOND, with};

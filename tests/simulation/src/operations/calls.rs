@@ -16,7 +16,7 @@ use kijabi_proto::etcdserverpb::maintenance_client::MaintenanceClient as Mainten
 use kijabi_proto::v3electionpb::election_client::ElectionClient as Election;
 use kijabi_proto::v3lockpb::lock_client::LockClient as Lock;
 use kijabi_proto::{v3electionpb as election, v3lockpb as lock};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::session::{Attempt, ROOT, Session};
 use super::{Machine, Run};

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use kijabi_faults::schedule::File;
 use kijabi_server::backup::{self, HashCheck, Import};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 
 use super::operator::BACKUP;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::mvccpb::KeyValue;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use crate::scenario::plan::KEYS;
 

@@ -1,7 +1,7 @@
 //! Draws the sizes of a cluster, and procedures of its operator during which one machine is absent.
 
 use kijabi_faults::schedule::File;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kijabi_faults::client::{self, Client};
 use kijabi_proto::etcdserverpb as pb;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use crate::verdict::fail;

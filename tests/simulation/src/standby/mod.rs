@@ -23,7 +23,7 @@ use kijabi_proto::standby::promote_request::Step;
 use kijabi_proto::standby::standby_client::StandbyClient;
 use kijabi_proto::standby::{PromoteRequest, StatusRequest, StatusResponse};
 use kijabi_standby::State;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use self::clients::{Ledger, in_time};

@@ -27,7 +27,8 @@ const WITH_RESOLVER: &str = r#"mount -n --bind "$0/resolv.conf" /etc/resolv.conf
 pub(super) fn compile(directory: &Path) {
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/faults/host");
     let cc = |source: &str, flags: &[&str]| {
-        succeed(Command::new("cc").current_dir(directory).arg(sources.join(source)).args(flags));
+        let mut cc = Command::new("cc");
+        succeed(cc.current_dir(directory).arg("-std=gnu2x").arg(sources.join(source)).args(flags));
     };
     cc("disk.c", &["-o", "disk"]);
     cc("clock.c", &["-o", "clock.so", "-shared", "-fPIC"]);

@@ -164,6 +164,6 @@ pub(super) fn put_length(out: &mut Vec<u8>, number: u32, length: usize) {
 
 /// The size that [`put_bytes`] writes for `length` bytes, if the field number is below 16.
 pub(super) fn bytes_len(length: usize) -> usize {
-    let bits = usize::BITS - (length | 1).leading_zeros();
+    let bits = (length | 1).bit_width();
     1 + bits.div_ceil(7) as usize + length
 }

@@ -9,9 +9,9 @@ use anyhow::{Context as _, ensure};
 use clap::Parser as _;
 use kijabi_model::look::Look as _;
 use parking_lot::Mutex;
-use rand::rngs::StdRng;
+use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use super::model::{Author, CLAIM, DEFINITION, Model, SLOW, STUCK, Step, owners};
@@ -52,7 +52,7 @@ fn is_reproducible(object: &Value) -> bool {
 
 /// A cluster, and its namespaced objects, owners first.
 fn generate(seed: u64, root: &str) -> (Model, Vec<Value>) {
-    let mut chance = StdRng::seed_from_u64(seed);
+    let mut chance = SmallRng::seed_from_u64(seed);
     let (objects, log, now, accident) = Default::default();
     let mut model = Model { objects, log, now, accident, chance: chance.clone() };
     let mut create = |object: Value| {
@@ -72,7 +72,7 @@ fn generate(seed: u64, root: &str) -> (Model, Vec<Value>) {
         let name = format!("o{index}");
         let mut new = object(kind, &name, json!({"value": index}));
         let count = [0, 1, 1, 1, 1, 2][chance.random_range(0..6)];
-        let references = all.choose_multiple(&mut chance, count).map(|it| {
+        let references = all.sample(&mut chance, count).map(|it| {
             let controls = count == 1 && kind != "Store" && !is_reproducible(it) && chance.random();
             json!({
                 "apiVersion": it["apiVersion"], "kind": it["kind"], "name": meta(it, "name"),
@@ -101,7 +101,7 @@ fn generate(seed: u64, root: &str) -> (Model, Vec<Value>) {
 fn steps(
     accident: Accident,
     mut all: Vec<Value>,
-    chance: &mut StdRng,
+    chance: &mut SmallRng,
 ) -> (Vec<Step>, &'static str) {
     let delete = |name: &str, policy| Step::Delete(name.into(), policy);
     let edit = |object: &Value, field: &str| {
@@ -264,7 +264,8 @@ async fn an_undo_that_is_early_cut_off_or_repeated_ends_in_the_same_state() {
         let (steps, object) = steps(accident, all, &mut start.chance);
         start.accident = steps.into();
         for cut in 1.. {
-            let mut model = Model { chance: StdRng::from_rng(&mut start.chance), ..start.clone() };
+            let mut model =
+                Model { chance: SmallRng::from_rng(&mut start.chance), ..start.clone() };
             // A definition is in no namespace, and only an action is followed while it goes on.
             let rewinds = accident != Accident::Definition && start.accident.len() == 1;
             let rewind = format!("-n shop --to {}", start.now);

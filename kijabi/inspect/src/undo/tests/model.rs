@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use kijabi_model::look::Look as _;
-use rand::Rng as _;
-use rand::rngs::StdRng;
+use rand::RngExt as _;
+use rand::rngs::SmallRng;
 use serde_json::{Value, json};
 
 use crate::objects::{is_terminating, meta};
@@ -57,7 +57,7 @@ pub(super) struct Model {
     pub(super) now: Timestamp,
     /// What the person's command has yet to write.
     pub(super) accident: VecDeque<Step>,
-    pub(super) chance: StdRng,
+    pub(super) chance: SmallRng,
 }
 
 pub(super) fn owners(object: &Value) -> &[Value] {

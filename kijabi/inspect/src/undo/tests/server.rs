@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use kijabi_model::look::Look as _;
 use kube::client::Body;
 use parking_lot::Mutex;
-use rand::Rng as _;
+use rand::RngExt as _;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

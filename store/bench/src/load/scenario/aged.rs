@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 use futures::TryFutureExt as _;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::request_op::Request;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::data::{Keys, transaction};
 use super::target::{Measured, Target, pipelined};

@@ -10,7 +10,7 @@ use kijabi_proto::etcdserverpb::request_op::Request;
 use kijabi_proto::{etcdserverpb as pb, mvccpb::KeyValue};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::channel::Channel;
 use super::target::{Target, pipelined};

@@ -74,7 +74,7 @@ pub(super) async fn one_stream(target: &Target, leases: usize, at_follower: bool
     let ids = grant_many(&channel, target.scaled(leases)).await?;
     let (call, burst) = (open_stream(&channel, ids[0]).await?, ids.len().min(IN_FLIGHT));
     let measured = target.closed_loop(1, async |_, rng| {
-        renew(&call, &ids.choose_multiple(rng, burst).copied().collect::<Vec<_>>()).await
+        renew(&call, &ids.sample(rng, burst).copied().collect::<Vec<_>>()).await
     });
     Ok(measured.await?.times(burst))
 }

@@ -9,7 +9,7 @@ use futures::TryFutureExt as _;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kijabi_proto::etcdserverpb::request_op::Request;
-use rand::Rng as _;
+use rand::RngExt as _;
 use sha2::{Digest as _, Sha256};
 
 use super::channel::Channel;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use kijabi_proto::etcdserverpb as pb;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
 use self::Operation::{Insert, Read, ReadLatest, ReadModifyWrite, Scan, Update};

@@ -169,8 +169,7 @@ impl Client for LaggingWatcher {
                     self.stats.caught_up.record(self.number, now.duration_since(began));
                 }
                 let one_less = |late: u64| late.checked_sub(1);
-                let _ =
-                    self.stats.late.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less);
+                let _ = self.stats.late.try_update(Ordering::Relaxed, Ordering::Relaxed, one_less);
             }
         }
         Ok(Step::More)

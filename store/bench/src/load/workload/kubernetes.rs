@@ -15,7 +15,7 @@ use kijabi_common::clock::{self, Instant};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
 use parking_lot::Mutex;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
 use super::write::{swap, swapped};

@@ -6,7 +6,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kijabi_common::clock::Instant;
 use kijabi_proto::etcdserverpb as pb;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
 use super::write::Putter;

@@ -8,7 +8,7 @@ use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kijabi_proto::etcdserverpb::request_op::Request;
 use prost::Message as _;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
 use super::{Client, Keys, Load, Step};

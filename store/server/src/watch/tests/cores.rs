@@ -14,7 +14,7 @@ use kijabi_machine::{Caller, KeyRange, RevisionEvents};
 use kijabi_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use kijabi_proto::mvccpb::{Event, KeyValue};
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::{Session, WatchSource, cancel, create, progress, request, take_responses};
 use crate::hub::Hub;

@@ -2,12 +2,11 @@
 
 use aes::{Aes128, Aes192, Aes256};
 use aes_gcm::AesGcm;
-use aes_gcm::aead::generic_array::GenericArray;
-use aes_gcm::aead::generic_array::typenum::U12;
-use aes_gcm::aead::{AeadInPlace, KeyInit as _};
+use aes_gcm::aead::consts::U12;
+use aes_gcm::aead::{AeadInOut, KeyInit as _};
 use cbc::cipher::block_padding::Pkcs7;
-use cbc::cipher::{BlockDecryptMut as _, BlockEncryptMut as _, KeyIvInit as _};
-use crypto_secretbox::XSalsa20Poly1305;
+use cbc::cipher::{BlockModeDecrypt as _, BlockModeEncrypt as _, KeyIvInit as _};
+use crypto_secretbox::{AeadInPlace as _, KeyInit as _, XSalsa20Poly1305};
 use kijabi_common::rng;
 
 const IV_BYTES: usize = 16;
@@ -47,15 +46,29 @@ pub(crate) trait Detached: Send + Sync {
     fn open(&self, nonce: &[u8], storage_key: &[u8], bytes: &mut [u8], tag: &[u8]) -> bool;
 }
 
-impl<C: AeadInPlace + Send + Sync> Detached for C {
+impl<Aes> Detached for AesGcm<Aes, U12>
+where
+    Self: AeadInOut + Send + Sync,
+{
     fn seal(&self, nonce: &[u8], storage_key: &[u8], bytes: &mut [u8]) -> Vec<u8> {
-        let nonce = GenericArray::from_slice(nonce);
-        self.encrypt_in_place_detached(nonce, storage_key, bytes).expect(FITS).to_vec()
+        let nonce = nonce.try_into().expect(FITS);
+        self.encrypt_inout_detached(nonce, storage_key, bytes.into()).expect(FITS).to_vec()
     }
 
     fn open(&self, nonce: &[u8], storage_key: &[u8], bytes: &mut [u8], tag: &[u8]) -> bool {
-        let (nonce, tag) = (GenericArray::from_slice(nonce), GenericArray::from_slice(tag));
-        self.decrypt_in_place_detached(nonce, storage_key, bytes, tag).is_ok()
+        let (nonce, tag) = (nonce.try_into().expect(FITS), tag.try_into().expect(FITS));
+        self.decrypt_inout_detached(nonce, storage_key, bytes.into(), tag).is_ok()
+    }
+}
+
+/// Its crate has the traits of an older `aead`.
+impl Detached for XSalsa20Poly1305 {
+    fn seal(&self, nonce: &[u8], storage_key: &[u8], bytes: &mut [u8]) -> Vec<u8> {
+        self.encrypt_in_place_detached(nonce.into(), storage_key, bytes).expect(FITS).to_vec()
+    }
+
+    fn open(&self, nonce: &[u8], storage_key: &[u8], bytes: &mut [u8], tag: &[u8]) -> bool {
+        self.decrypt_in_place_detached(nonce.into(), storage_key, bytes, tag.into()).is_ok()
     }
 }
 
@@ -77,15 +90,15 @@ impl Cipher {
         let cipher: Box<dyn Detached> = match (kind, key.len()) {
             (CipherKind::Cbc, _) => return Self::Cbc(key.to_vec()),
             (CipherKind::Gcm, 16) => {
-                Box::new(AesGcm::<Aes128, U12>::new(GenericArray::from_slice(key)))
+                Box::new(AesGcm::<Aes128, U12>::new_from_slice(key).expect(FITS))
             }
             (CipherKind::Gcm, 24) => {
-                Box::new(AesGcm::<Aes192, U12>::new(GenericArray::from_slice(key)))
+                Box::new(AesGcm::<Aes192, U12>::new_from_slice(key).expect(FITS))
             }
             (CipherKind::Gcm, _) => {
-                Box::new(AesGcm::<Aes256, U12>::new(GenericArray::from_slice(key)))
+                Box::new(AesGcm::<Aes256, U12>::new_from_slice(key).expect(FITS))
             }
-            (CipherKind::Box, _) => Box::new(XSalsa20Poly1305::new(GenericArray::from_slice(key))),
+            (CipherKind::Box, _) => Box::new(XSalsa20Poly1305::new_from_slice(key).expect(FITS)),
         };
         let is_box = kind == CipherKind::Box;
         let nonce_bytes = if is_box { 24 } else { 12 };
@@ -100,13 +113,13 @@ impl Cipher {
                 let sealed = match key.len() {
                     16 => cbc::Encryptor::<Aes128>::new_from_slices(key, &iv)
                         .expect(FITS)
-                        .encrypt_padded_vec_mut::<Pkcs7>(value),
+                        .encrypt_padded_vec::<Pkcs7>(value),
                     24 => cbc::Encryptor::<Aes192>::new_from_slices(key, &iv)
                         .expect(FITS)
-                        .encrypt_padded_vec_mut::<Pkcs7>(value),
+                        .encrypt_padded_vec::<Pkcs7>(value),
                     _ => cbc::Encryptor::<Aes256>::new_from_slices(key, &iv)
                         .expect(FITS)
-                        .encrypt_padded_vec_mut::<Pkcs7>(value),
+                        .encrypt_padded_vec::<Pkcs7>(value),
                 };
                 [iv, sealed].concat()
             }
@@ -131,13 +144,13 @@ impl Cipher {
                 let opened = match key.len() {
                     16 => cbc::Decryptor::<Aes128>::new_from_slices(key, iv)
                         .ok()?
-                        .decrypt_padded_vec_mut::<Pkcs7>(sealed),
+                        .decrypt_padded_vec::<Pkcs7>(sealed),
                     24 => cbc::Decryptor::<Aes192>::new_from_slices(key, iv)
                         .ok()?
-                        .decrypt_padded_vec_mut::<Pkcs7>(sealed),
+                        .decrypt_padded_vec::<Pkcs7>(sealed),
                     _ => cbc::Decryptor::<Aes256>::new_from_slices(key, iv)
                         .ok()?
-                        .decrypt_padded_vec_mut::<Pkcs7>(sealed),
+                        .decrypt_padded_vec::<Pkcs7>(sealed),
                 };
                 opened.ok()
             }

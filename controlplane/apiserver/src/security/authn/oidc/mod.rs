@@ -53,7 +53,7 @@ impl Authenticator {
 
     /// Whether the token's unverified `iss` claim names this issuer.
     pub(crate) fn is_issuer_of(&self, token: &str) -> bool {
-        let token = Some(token).filter(|_| token.len() <= TOKEN_BYTES_MAX).and_then(Token::parse);
+        let token = (token.len() <= TOKEN_BYTES_MAX).then_some(token).and_then(Token::parse);
         token
             .and_then(|token| token.claims())
             .is_some_and(|claims| claims["iss"] == self.issuer.url.as_str())
