@@ -34,7 +34,6 @@ pub(crate) fn run(seed: u64, seconds: u64) -> ! {
     kijabi_simulation::boot(seed, MACHINES);
     // A new thread, because this one has drawn real randomness for its hash tables.
     let thread = std::thread::spawn(move || {
-        kijabi_simulation::disable_fair_unlocking();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.expect("a runtime").block_on(Box::pin(simulate(seed, Duration::from_secs(seconds))))
     });

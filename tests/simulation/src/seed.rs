@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kijabi_faults::schedule::Step;
 use kijabi_faults::{Load, Members as _, Outcome};
-use kijabi_simulation::{boot, disable_fair_unlocking, trap_space_calls};
+use kijabi_simulation::{boot, trap_space_calls};
 use rand::RngExt as _;
 use tokio::sync::RwLock;
 use tracing_subscriber::filter::Targets;
@@ -43,7 +43,6 @@ fn judge(Outcome { report, leases, .. }: Outcome) -> String {
 }
 
 fn simulate(seed: u64, schedule: &Scenario) -> String {
-    disable_fair_unlocking();
     // The members share RocksDB's thread pools, which hung disks must not use up. A member flushes
     // its state on one thread, and a snapshot that it receives on one for each of five families.
     let threads = 6 * schedule.members as i32;
