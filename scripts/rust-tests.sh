@@ -125,15 +125,16 @@ run_job() {
 # One command for all: with other packages selected, cargo would build their dependencies anew, because
 # they would want other features of them. The runner only names each program.
 # shellcheck disable=SC2016 # its shell expands them
-runner='["sh", "-c", "echo ${0##*/} $(pwd -P)"]'
+runner='["sh", "-c", "echo ${0##*/debug/} $(pwd -P)"]'
 cargo test --workspace --tests --locked --quiet --config "target.'cfg(unix)'.runner = $runner" >"$work/programs"
-programs=$(realpath -s "$CARGO_TARGET_DIR/debug/deps") jobs=0
+programs=$(realpath -s "$CARGO_TARGET_DIR/debug") jobs=0
 # For the tests of a macro's crate.
 LD_LIBRARY_PATH=$(rustc --print target-libdir)${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}
 export programs LD_LIBRARY_PATH
 export -f run_job
 while read -r program directory; do
-    plan "$(realpath --relative-to=. "$directory")/${program%-*}" "$program"
+    file=${program##*/}
+    plan "$(realpath --relative-to=. "$directory")/${file%-*}" "$program"
 done <"$work/programs"
 
 for need in "${!lacking[@]}"; do echo "LEFT OUT for lack of $need: ${lacking[$need]} tests"; done

@@ -90,8 +90,9 @@ impl Drop for Program {
 /// If the test's own path cannot be read.
 pub fn build_folder() -> PathBuf {
     let own = std::env::current_exe().expect("the test's own path");
-    let folder = own.parent().and_then(Path::parent).expect("a test lies in target/<profile>/deps");
-    folder.to_owned()
+    // How deep a test lies below it depends on cargo's version.
+    let folder = own.ancestors().find(|it| it.join(".cargo-lock").exists());
+    folder.expect("a test lies below target/<profile>").to_owned()
 }
 
 /// The `kijabi` binary under test: the one that `KIJABI_BINARY` names, or else that of this tree,
