@@ -157,12 +157,18 @@ impl Chain {
 
     fn is_accepted(&self) -> bool {
         let [root, between @ .., leaf] = &self.certificates[..] else { panic!("too short") };
-        let (mut roots, algorithms) =
-            (Authorities::default(), crate::tls::provider().signature_verification_algorithms);
+        let (mut roots, algorithms) = (Authorities::default(), super::tests::algorithms());
         let purpose = self.host.map_or(Purpose::Client, |_| Purpose::Server);
         roots.trust(root).is_ok()
             && roots.check(leaf, between, (purpose, UnixTime::now()), &algorithms).is_ok()
             && self.host.is_none_or(|it| check_host(leaf, &it.try_into().unwrap()).is_ok())
+    }
+
+    /// For Go, a name with a final dot covers only a host that has one, too.
+    fn differs_by_design(&self) -> bool {
+        let name = der(DNS, b"a.corp.");
+        let leaf = self.certificates.last().unwrap();
+        self.host == Some("a.corp") && leaf.windows(name.len()).any(|it| it == name)
     }
 
     fn line(&self) -> String {
@@ -176,14 +182,14 @@ impl Chain {
 }
 
 fn chains(count: usize) -> Vec<Chain> {
-    let keys = [(); 6].map(|()| KeyPair::generate().unwrap());
+    let keys = [(); 6].map(|()| KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     (0..count).map(|number| Chain::new(number, &keys)).collect()
 }
 
 fn compare(chains: &[Chain], verdicts: &str) {
     let verdicts = verdicts.replace('\n', "");
     assert_eq!(chains.len(), verdicts.len());
-    let both = chains.iter().zip(verdicts.chars());
+    let both = chains.iter().zip(verdicts.chars()).filter(|it| !it.0.differs_by_design());
     let wrong: Vec<_> = both.filter(|(chain, it)| chain.is_accepted() != (*it == '1')).collect();
     assert!(
         wrong.is_empty(),

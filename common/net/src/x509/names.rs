@@ -24,14 +24,11 @@ pub fn check_host(
             address(name) == Some(IpAddr::from(*host).to_canonical())
         }
         (DNS, ServerName::DnsName(host)) => {
-            let host: &str = host.as_ref();
-            let relative = host.trim_end_matches('.').as_bytes();
+            // rustls drops a host's final dot, so a name with one covers both spellings.
+            let host = host.as_ref().as_bytes();
             match name.strip_prefix(b"*.") {
-                Some(domain) => parent(relative).is_some_and(|it| it.eq_ignore_ascii_case(domain)),
-                None => {
-                    name.eq_ignore_ascii_case(relative)
-                        || name.eq_ignore_ascii_case(host.as_bytes())
-                }
+                Some(domain) => parent(host).is_some_and(|it| it.eq_ignore_ascii_case(domain)),
+                None => name.strip_suffix(b".").unwrap_or(name).eq_ignore_ascii_case(host),
             }
         }
         _ => false,

@@ -1,9 +1,10 @@
 //! Generated chains, with the verdicts of Go's `Certificate.Verify`.
 
 use rcgen::{BasicConstraints, CertificateParams, CustomExtension, DnType, IsCa, Issuer, KeyPair};
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
-use super::{Authorities, Purpose};
+use super::{Authorities, Purpose, check_host};
 
 /// Key usages as DER bit strings; empty for a certificate without the extension.
 const ABSENT: &[u8] = &[];
@@ -43,8 +44,7 @@ fn is_accepted(chain: &[CertificateDer<'_>]) -> bool {
     let [root, between @ .., leaf] = chain else { panic!("too short") };
     let mut authorities = Authorities::default();
     authorities.trust(root).unwrap();
-    let algorithms = crate::tls::provider().signature_verification_algorithms;
-    authorities.check(leaf, between, (Purpose::Client, UnixTime::now()), &algorithms).is_ok()
+    authorities.check(leaf, between, (Purpose::Client, UnixTime::now()), &algorithms()).is_ok()
 }
 
 #[test]
@@ -67,4 +67,21 @@ fn a_reissued_ca_counts_beside_one_that_may_not_sign() {
     let mut both = chain(&keys, (1, SIGNATURE), false);
     both.insert(2, chain(&keys, (1, CERT_SIGN), false).remove(1));
     assert!(is_accepted(&both));
+}
+
+#[test]
+fn a_final_dot_makes_no_other_host() {
+    for name in ["a.corp", "a.corp."] {
+        let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+        let covers = |host: &str| check_host(made.cert.der(), &host.try_into().unwrap()).is_ok();
+        assert_eq!(
+            ["a.corp", "A.Corp.", "a.corp.b", "corp."].map(covers),
+            [true, true, false, false]
+        );
+    }
+}
+
+#[expect(deprecated, reason = "ring is the TLS stack")]
+pub(super) fn algorithms() -> WebPkiSupportedAlgorithms {
+    rustls::crypto::ring::default_provider().signature_verification_algorithms
 }
