@@ -99,8 +99,8 @@ impl Roles {
 
     fn write_pki(&self) -> anyhow::Result<()> {
         fs::create_dir(self.file("pki"))?;
-        let (ca_key, key) = (KeyPair::generate()?, KeyPair::generate()?);
-        let tokens = KeyPair::generate()?;
+        let new_key = || KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256);
+        let (ca_key, key, tokens) = (new_key()?, new_key()?, new_key()?);
         let mut ca = CertificateParams::default();
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         ca.distinguished_name.push(DnType::CommonName, "kubernetes");

@@ -294,7 +294,7 @@ impl Roles {
             params.distinguished_name.push(DnType::OrganizationName, group);
         }
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let path = self.directory.join(file);
         let (cert_file, key_file) = (path.with_extension("crt"), path.with_extension("key"));
         fs::write(&cert_file, params.signed_by(&key, &issuer)?.pem())?;

@@ -59,7 +59,7 @@ impl Certificates {
         let make = || -> Result<(String, String), rcgen::Error> {
             let mut params = rcgen::CertificateParams::new(["ingress.invalid".to_owned()])?;
             params.distinguished_name.push(rcgen::DnType::CommonName, OWN_NAME);
-            let key = rcgen::KeyPair::generate()?;
+            let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
             Ok((params.self_signed(&key)?.pem(), key.serialize_pem()))
         };
         let (cert, key) = make().map_err(|error| crate::Error::Certificate(error.to_string()))?;

@@ -118,9 +118,9 @@ impl ServingFlags {
             (Some(cert), Some(key)) => Identity::from_files(cert, key),
             _ => {
                 let names = ["localhost", "127.0.0.1"].map(String::from);
-                let made = rcgen::generate_simple_self_signed(names)?;
-                let key = made.signing_key.serialize_pem();
-                Identity::from_pem(made.cert.pem().as_bytes(), key.as_bytes())
+                let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+                let cert = rcgen::CertificateParams::new(names)?.self_signed(&key)?;
+                Identity::from_pem(cert.pem().as_bytes(), key.serialize_pem().as_bytes())
             }
         };
         let identity = identity.context("cannot use --tls-cert-file and --tls-private-key-file")?;

@@ -142,9 +142,10 @@ impl Cluster {
             urls.drain(..members).map(|it| it.replace("http:", "https:")).collect();
         let [cert, key] = ["server.crt", "server.key"].map(|name| directory.path().join(name));
         if tls {
-            let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
-            std::fs::write(&cert, made.cert.pem())?;
-            std::fs::write(&key, made.signing_key.serialize_pem())?;
+            let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+            let params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()])?;
+            std::fs::write(&cert, params.self_signed(&pair)?.pem())?;
+            std::fs::write(&key, pair.serialize_pem())?;
         }
         let path = strace.unwrap_or(&program.path);
         let (client_urls, peer_urls) = urls.split_at(members);

@@ -29,7 +29,8 @@ pub(super) fn certificate(
     }
     let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
     created.map_err(|error| io_error(dir, &error))?;
-    let key_pair = KeyPair::generate().map_err(|error| config_error("key", &error))?;
+    let key_pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+        .map_err(|error| config_error("key", &error))?;
     let params = params(hosts, years)?;
     let certificate =
         params.self_signed(&key_pair).map_err(|error| config_error("certificate", &error))?;
@@ -81,4 +82,17 @@ fn write(path: &Path, text: &str) -> Result<(), TlsError> {
 
 fn io_error(path: &Path, error: &std::io::Error) -> TlsError {
     LoadError::Unusable { path: path.to_owned(), reason: error.to_string() }.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_key_is_on_the_curve_with_the_fastest_handshakes() {
+        let directory = tempfile::tempdir().unwrap();
+        let (_, key) = certificate(directory.path(), &["localhost".to_owned()], 1).unwrap();
+        let key = KeyPair::from_pem(&std::fs::read_to_string(key).unwrap()).unwrap();
+        assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+    }
 }
