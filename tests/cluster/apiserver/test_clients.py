@@ -91,7 +91,7 @@ def test_python_client(namespace, tmp_path):
     apps.patch_namespaced_deployment_scale("web", namespace, {"spec": {"replicas": 1}})
     events = watch.Watch().stream(apps.list_namespaced_deployment, namespace, timeout_seconds=120)
     assert any(event["object"].status.ready_replicas == 1 for event in events)
-    assert apps.delete_namespaced_deployment("web", namespace).status == "Success"
+    assert apps.delete_namespaced_deployment("web", namespace)["status"] == "Success"
     with pytest.raises(client.ApiException, match="404"):
         apps.read_namespaced_deployment("web", namespace)
 

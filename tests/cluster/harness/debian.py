@@ -70,7 +70,7 @@ def files(patterns):
     script = f"""
         libraries=$(find -L {patterns} -type f \\( -perm -100 -o -name '*.so' \\) -exec ldd /bin/sh {{}} + 2>&- |
             grep -o '/[^ ]* (0x' | cut -d' ' -f1 | sort -u)
-        tar -cPh --hard-dereference {patterns} $libraries
+        tar -cPh --hard-dereference {patterns} $libraries /etc/ld.so.cache
     """
     packed = subprocess.run(command(script), stdout=subprocess.PIPE, check=True).stdout
     with tarfile.open(fileobj=io.BytesIO(packed)) as archive:

@@ -42,7 +42,8 @@ def layer(files):
 def program(name):
     """The files for `push` that put a program of this machine, with its libraries, in /usr/bin."""
     path = shutil.which(name)
-    libraries = re.findall(r"(/\S+) \(0x", lab.run("ldd", path))
+    # Without its cache, the loader finds only the libraries in the standard directories.
+    libraries = [*re.findall(r"(/\S+) \(0x", lab.run("ldd", path)), "/etc/ld.so.cache"]
     return {f"usr/bin/{name}": Path(path).read_bytes()} | {lib: Path(lib).read_bytes() for lib in libraries}
 
 

@@ -6,7 +6,9 @@ LIKE_K3S = f"""
 mkdir -p {K3S}/tls {K3S}/db/snapshots; cd {K3S}/tls
 new() {{ openssl req -x509 -nodes -config /dev/null -newkey ec -pkeyopt ec_paramgen_curve:P-256 \
     -keyout $1.key -out $1.crt "${{@:2}}"; }}
-for it in server-ca client-ca; do new $it -subj /CN=k3s-$it -addext basicConstraints=critical,CA:TRUE; done
+for it in server-ca client-ca; do
+    new $it -subj /CN=k3s-$it -addext basicConstraints=critical,CA:TRUE -addext keyUsage=keyCertSign
+done
 new serving-kube-apiserver -subj /CN=kube-apiserver -CA server-ca.crt -CAkey server-ca.key \
     -addext subjectAltName=DNS:kubernetes.default.svc.${{DOMAIN:-cluster.local}},DNS:kubernetes-vip,IP:127.0.0.1
 new listener -subj /CN=k3s -addext subjectAltName=DNS:kubernetes,DNS:learned.example

@@ -83,6 +83,8 @@ def test_the_ca_is_replaced_by_a_supplied_one_while_the_worker_is_away(lab, tmp_
     rotate = f"certificate rotate-ca --path {tmp_path}"
     assert "has none of" in lab.kijabi(FIRST, rotate, check=False)
     new = "req -x509 -newkey rsa:2048 -nodes -days 400 -subj /DC=org/DC=example/CN=ours"
+    # Python refuses a CA without it.
+    new += " -addext keyUsage=keyCertSign"
     lab.on(FIRST, f"cd {tmp_path}; openssl {new} -keyout ca.key -out ca.crt")
     given = (tmp_path / "ca.crt").read_text()
 
