@@ -106,7 +106,7 @@ impl Api {
     ) -> Result<Option<Value>> {
         let mut request = http::Request::get(path).header("accept", METADATA);
         if let Some(user) = user {
-            request = request.header("impersonate-user", user);
+            request = request.header("impersonate-user", user.as_bytes());
         }
         let request = request.body(Vec::new())?;
         ignore_codes(&[403], self.client.request(request).await)

@@ -286,7 +286,7 @@ fn header(value: &str) -> Result<HeaderValue, Invalid> {
     if value.contains('$') {
         return Err(Invalid::Form("nginx variables are not supported"));
     }
-    let header = HeaderValue::from_str(value).ok().filter(|_| !value.is_empty());
+    let header = HeaderValue::from_bytes(value.as_bytes()).ok().filter(|_| !value.is_empty());
     header.ok_or(Invalid::Form("not a valid header value"))
 }
 
@@ -342,5 +342,11 @@ mod tests {
         }
         let mapped = parse("denylist-source-range", "::ffff:192.0.2.0/120").denied;
         assert_eq!(mapped, ["192.0.2.0/24".parse::<IpNet>().unwrap()]);
+    }
+
+    #[test]
+    fn a_header_may_have_text_beyond_ascii() {
+        assert_eq!(header("/가게").ok().unwrap(), "/가게");
+        assert!(crate::template::Template::parse("가게 $host", &Default::default()).is_ok());
     }
 }

@@ -49,7 +49,7 @@ impl Cors {
         let mut headers = Vec::new();
         for (suffix, usual) in TEXTS {
             let name = format!("cors-{suffix}");
-            let value = HeaderValue::try_from(text(&name, usual)?).ok();
+            let value = HeaderValue::from_bytes(text(&name, usual)?.as_bytes()).ok();
             let header = HeaderName::try_from(format!("access-control-{suffix}")).ok();
             headers.push(header.zip(value).ok_or(Invalid(name))?);
         }

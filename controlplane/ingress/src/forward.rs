@@ -471,7 +471,7 @@ async fn join(client: OnUpgrade, server: OnUpgrade, _permit: Arc<Permit>) {
 }
 
 fn redirect(code: StatusCode, location: &str) -> Answer {
-    let response = Response::builder().status(code).header(header::LOCATION, location);
+    let response = Response::builder().status(code).header(header::LOCATION, location.as_bytes());
     response.body(body::full("")).map_err(|_| Failure::BadRequest("the path is malformed"))
 }
 
@@ -485,7 +485,9 @@ fn failed(failure: &Failure) -> Response<Body> {
     }
     if let Failure::Unauthorized(realm) = failure {
         let realm = realm.replace(|it: char| it.is_control() || matches!(it, '"' | '\\'), "");
-        if let Ok(challenge) = HeaderValue::from_str(&format!("Basic realm=\"{realm}\"")) {
+        if let Ok(challenge) =
+            HeaderValue::from_bytes(format!("Basic realm=\"{realm}\"").as_bytes())
+        {
             headers.insert(header::WWW_AUTHENTICATE, challenge);
         }
     }

@@ -148,7 +148,7 @@ pub(crate) fn with_forwarded(asked: &HeaderMap, host: &str, from: &Origin) -> He
     let quoted = if from.client.is_ipv4() { ["", ""] } else { ["\"[", "]\""] };
     let forwarded =
         ["for=", quoted[0], &client, quoted[1], ";host=\"", host, "\";proto=", protocol];
-    let text = |text: &str| HeaderValue::from_str(text).ok();
+    let text = |text: &str| HeaderValue::from_bytes(text.as_bytes()).ok();
     let protocol = || Some(HeaderValue::from_static(protocol));
     let forwarded_host = from.forwarded_host.clone().or_else(|| text(host));
     let added = [

@@ -86,7 +86,7 @@ impl Template {
         if text.len() > TEMPLATE_BYTES_MAX || text.split('$').count() > TEMPLATE_PARTS_MAX {
             return Err(Invalid::Form("a value is too long or has too many variables"));
         }
-        HeaderValue::from_str(text)
+        HeaderValue::from_bytes(text.as_bytes())
             .map_err(|_| Invalid::Form("a value has a control character"))?;
         let mut pieces = text.split('$');
         let mut parts = vec![Part::Text(pieces.next().unwrap_or_default().to_owned())];

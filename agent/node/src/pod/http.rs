@@ -177,7 +177,7 @@ where
         }
     }
     for (name, value) in &request.headers {
-        builder = builder.header(name, value);
+        builder = builder.header(name, value.as_bytes());
     }
     let ask = builder
         .header("Connection", "close")
@@ -237,6 +237,22 @@ mod tests {
             let (answer, _open) = tokio::join!(get(&request, Duration::from_secs(3)), serve);
             assert_eq!(answer.ok().map(|it| it.is_complete), is_complete, "{missing}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_header_may_have_text_beyond_ascii() {
+        use tokio::io::{AsyncBufReadExt as _, BufReader};
+
+        let action = serde_json::json!({"port": 80, "httpHeaders": [{"name": "A", "value": "é"}]});
+        let action = serde_json::from_value(action).unwrap();
+        let request = Request::new(&action, &ApiContainer::default(), "127.0.0.1").unwrap();
+        let (near, far) = tokio::io::duplex(1024);
+        let receive = async {
+            let mut lines = BufReader::new(far).lines();
+            while !lines.next_line().await.unwrap().unwrap().eq_ignore_ascii_case("a: é") {}
+        };
+        let mut head = None;
+        let _ = tokio::join!(send_over(&request, TokioIo::new(near), &mut head), receive);
     }
 
     #[test]

@@ -202,7 +202,7 @@ fn v3(name: &str, document: &Document, query: &Query, headers: &HeaderMap) -> Re
         Some(asked) if asked != document.hash => {
             let place = format!("/openapi/v3/{name}?hash={}", document.hash);
             let mut response = exchange::with_type(StatusCode::MOVED_PERMANENTLY, JSON, "");
-            if let Ok(place) = HeaderValue::from_str(&place) {
+            if let Ok(place) = HeaderValue::from_bytes(place.as_bytes()) {
                 response.headers_mut().insert(LOCATION, place);
             }
             response.headers_mut().remove(CONTENT_TYPE);

@@ -66,7 +66,7 @@ fn read_token(file: &str) -> anyhow::Result<String> {
 }
 
 fn bearer(token: &str) -> anyhow::Result<HeaderValue> {
-    let header = HeaderValue::try_from(format!("Bearer {}", token.trim()));
+    let header = HeaderValue::from_bytes(format!("Bearer {}", token.trim()).as_bytes());
     let mut header = header.context("the token has a control character")?;
     header.set_sensitive(true);
     Ok(header)

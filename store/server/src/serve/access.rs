@@ -161,7 +161,7 @@ pub(super) fn redirect(
     let mut response = Response::new(Body::empty());
     *response.status_mut() = status;
     response.headers_mut().extend(headers);
-    if let Ok(location) = HeaderValue::try_from(location) {
+    if let Ok(location) = HeaderValue::from_bytes(location.as_bytes()) {
         response.headers_mut().insert(header::LOCATION, location);
     }
     response

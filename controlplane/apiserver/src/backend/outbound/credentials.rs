@@ -106,7 +106,8 @@ impl Credential {
         let basic = basic.map(|(name, password)| STANDARD.encode(format!("{name}:{password}")));
         let header = token.map(|token| format!("Bearer {}", token.trim()));
         let header = header.or(basic.map(|encoded| format!("Basic {encoded}")));
-        let mut authorization = header.map(HeaderValue::try_from).transpose()?;
+        let mut authorization =
+            header.map(String::into_bytes).map(HeaderValue::try_from).transpose()?;
         if let Some(value) = &mut authorization {
             value.set_sensitive(true);
         }

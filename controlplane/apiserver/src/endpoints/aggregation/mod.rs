@@ -243,7 +243,7 @@ fn forwarded(
 fn set_identity_headers(headers: &mut HeaderMap, user: &User) {
     let mut append = |name: &str, value: &str| {
         if let (Ok(name), Ok(value)) =
-            (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_str(value))
+            (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_bytes(value.as_bytes()))
         {
             headers.append(name, value);
         }
@@ -276,6 +276,16 @@ fn own_request(path: &str) -> Result<Request<RequestBody>, InvalidUri> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn names_beyond_ascii_reach_the_other_server() {
+        let user =
+            User { name: "길동".into(), groups: vec!["équipe".into()], ..User::default() };
+        let mut headers = HeaderMap::new();
+        set_identity_headers(&mut headers, &user);
+        assert_eq!(headers["x-remote-user"], "길동");
+        assert_eq!(headers["x-remote-group"], "équipe");
+    }
 
     #[test]
     fn a_request_is_proxied_with_identity_headers_added() {

@@ -224,7 +224,9 @@ fn to_root(info: &RequestInfo) -> Response {
     let question = if query.is_empty() { "" } else { "?" };
     let mut response = exchange::with_type(StatusCode::MOVED_PERMANENTLY, "text/plain", "");
     response.headers_mut().remove(header::CONTENT_TYPE);
-    if let Ok(place) = HeaderValue::from_str(&format!("{}/{question}{query}", info.path)) {
+    if let Ok(place) =
+        HeaderValue::from_bytes(format!("{}/{question}{query}", info.path).as_bytes())
+    {
         response.headers_mut().insert(header::LOCATION, place);
     }
     response
@@ -268,7 +270,7 @@ fn request_of(
     }
     join_cookies(&mut headers);
     let path = if info.proxied.path.is_empty() { "/" } else { &info.proxied.path };
-    if let Ok(place) = HeaderValue::from_str(&format!("{}{path}", info.path)) {
+    if let Ok(place) = HeaderValue::from_bytes(format!("{}{path}", info.path).as_bytes()) {
         headers.insert("x-forwarded-uri", place);
     }
     let query = &info.proxied.query;
@@ -301,7 +303,7 @@ fn rewritten(answer: http::Response<Incoming>, url_mapping: &UrlMapping) -> Resp
     }
     let text = |name| headers.get(name).and_then(|one: &HeaderValue| one.to_str().ok());
     if let Some(place) = text(header::LOCATION).map(|place| url_mapping.link(place)) {
-        if let Ok(place) = HeaderValue::from_str(&place) {
+        if let Ok(place) = HeaderValue::from_bytes(place.as_bytes()) {
             headers.insert(header::LOCATION, place);
         }
         return response;

@@ -42,7 +42,7 @@ pub(super) fn decorate(
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
     }
     for text in warnings.take() {
-        if let Ok(value) = HeaderValue::from_str(&warning_value(&text)) {
+        if let Ok(value) = HeaderValue::from_bytes(warning_value(&text).as_bytes()) {
             headers.append(WARNING, value);
         }
     }
@@ -115,5 +115,14 @@ mod tests {
             warning_value("unknown field \"dat\"\nx"),
             "299 - \"unknown field \\\"dat\\\" x\""
         );
+    }
+
+    #[test]
+    fn a_warning_keeps_text_beyond_ascii() {
+        let warnings = Warnings::default();
+        warnings.add("unknown field \"이름\"");
+        let id = HeaderValue::from_static("id");
+        let response = decorate(Response::new(body::full("")), &id, &warnings);
+        assert_eq!(response.headers()[WARNING], r#"299 - "unknown field \"이름\"""#);
     }
 }

@@ -184,7 +184,7 @@ fn error_response(status: &Status) -> Response<Body> {
     encode::status(status, Html::Plain, &mut json);
     let mut response = respond(http_status(status.code()), Body::new(Full::from(json)));
     if status.code() == Code::Unauthenticated
-        && let Ok(text) = HeaderValue::from_str(status.message())
+        && let Ok(text) = HeaderValue::from_bytes(status.message().as_bytes())
     {
         response.headers_mut().insert(header::WWW_AUTHENTICATE, text);
     }
