@@ -1,4 +1,4 @@
-//! Compares the verifier with Go's on generated chains. `go/verdicts.txt` has the verdicts of Go 1.26.
+//! Compares the verifier with Go's on generated chains. `go/verdicts.txt` has the verdicts of Go 1.27.
 
 use std::fmt::Write as _;
 use std::process::Command;
