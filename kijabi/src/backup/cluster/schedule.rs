@@ -17,6 +17,7 @@ use kijabi_bucket::{Folder, Location, Variables};
 use kijabi_client::election::Election;
 use kijabi_client::events::{EventApi, EventType, Note, Recorder};
 use kijabi_client::time;
+use kijabi_common::clock;
 use kijabi_common::tasks::Shutdown;
 use kube::{Api, Client};
 use prometheus::{IntCounter, IntGauge};
@@ -218,8 +219,15 @@ impl BackupRunner {
     async fn owner(&self) -> anyhow::Result<String> {
         let store = StoreClient::connect(&Access::of_machine(&self.data)).await?;
         let id = store.status().await?.header.unwrap_or_default().cluster_id;
-        let system =
-            Api::<Namespace>::all(api::client(&self.data).await?).get("kube-system").await?;
+        let namespaces = Api::<Namespace>::all(api::client(&self.data).await?);
+        // At a cluster's first start, the API server may not have created it yet.
+        let deadline = clock::now() + api::CLUSTER_TIMEOUT;
+        let system = loop {
+            match namespaces.get_opt("kube-system").await? {
+                None if clock::now() < deadline => tokio::time::sleep(api::CLUSTER_POLL).await,
+                found => break found.context("there is no namespace kube-system")?,
+            }
+        };
         Ok(format!("{}/{id:x}", system.metadata.uid.context("kube-system has no uid")?))
     }
 
