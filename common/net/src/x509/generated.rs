@@ -152,7 +152,12 @@ impl Chain {
             let issuer = Issuer::from_params(&all[above], signer);
             all[level].signed_by(&keys[level], &issuer).unwrap().der().clone()
         };
-        Self { host, certificates: (0..=depth).map(issue).collect() }
+        let certificates: Vec<_> = (0..=depth).map(issue).collect();
+        // A name with a final dot covers both spellings, and for Go only the one with a dot.
+        let dotted = der(DNS, b"a.corp.");
+        let is_dotted = certificates[depth].windows(dotted.len()).any(|it| it == dotted);
+        let host = host.map(|it| if is_dotted && it == "a.corp" { "a.corp." } else { it });
+        Self { host, certificates }
     }
 
     fn is_accepted(&self) -> bool {
@@ -162,13 +167,6 @@ impl Chain {
         roots.trust(root).is_ok()
             && roots.check(leaf, between, (purpose, UnixTime::now()), &algorithms).is_ok()
             && self.host.is_none_or(|it| check_host(leaf, &it.try_into().unwrap()).is_ok())
-    }
-
-    /// For Go, a name with a final dot covers only a host that has one, too.
-    fn differs_by_design(&self) -> bool {
-        let name = der(DNS, b"a.corp.");
-        let leaf = self.certificates.last().unwrap();
-        self.host == Some("a.corp") && leaf.windows(name.len()).any(|it| it == name)
     }
 
     fn line(&self) -> String {
@@ -189,7 +187,7 @@ fn chains(count: usize) -> Vec<Chain> {
 fn compare(chains: &[Chain], verdicts: &str) {
     let verdicts = verdicts.replace('\n', "");
     assert_eq!(chains.len(), verdicts.len());
-    let both = chains.iter().zip(verdicts.chars()).filter(|it| !it.0.differs_by_design());
+    let both = chains.iter().zip(verdicts.chars());
     let wrong: Vec<_> = both.filter(|(chain, it)| chain.is_accepted() != (*it == '1')).collect();
     assert!(
         wrong.is_empty(),
