@@ -66,8 +66,9 @@ fn lock_holder(data: &Path) -> Option<Pid> {
     let data = data.canonicalize().ok()?;
     let names = [data.join(lock::FILE), data.join(format!("{} (deleted)", lock::FILE))];
     let processes = std::fs::read_dir("/proc").ok()?.flatten();
-    let mut pids =
-        processes.filter_map(|entry| as_cluster(entry.file_name().to_str()?.parse().ok()?));
+    let pids = processes.filter_map(|entry| as_cluster(entry.file_name().to_str()?.parse().ok()?));
+    // A process in a container may have a directory of its own at this path.
+    let mut pids = pids.filter(|pid| !runs_another(*pid, &data));
     pids.find(|pid| open_files(*pid).any(|it| it.read_link().is_ok_and(|it| names.contains(&it))))
 }
 
@@ -107,4 +108,29 @@ async fn ends_in_time(pid: Pid) -> bool {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_process_with_its_own_directory_at_this_path_does_not_run_this_one() {
+        use std::io::Read as _;
+        use std::process::{Command, Stdio};
+
+        let data = tempfile::tempdir().unwrap();
+        for (mount, is_found) in [("true", true), (r#"mount -t tmpfs none "$0""#, false)] {
+            let script = format!(r#"{mount}; exec -a kijabi bash -c 'echo; read' run 3>"$0/$1""#);
+            let mut command = Command::new("unshare");
+            command.args(["--mount", "bash", "-ec", &script]).arg(data.path()).arg(lock::FILE);
+            let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+            child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+            let found = running(data.path());
+            // Closes its input, which ends it.
+            child.wait().unwrap();
+            assert_eq!(found.is_some(), is_found, "{mount}");
+        }
+    }
 }
