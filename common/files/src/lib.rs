@@ -1,7 +1,9 @@
-//! Removes trees and replaces files safely. All calls block.
+//! Removes trees and replaces files safely, and compares paths across processes. All calls block.
 
+mod process;
 mod remove;
 mod replace;
 
+pub use process::is_same_for;
 pub use remove::remove_tree;
 pub use replace::replace;

@@ -67,8 +67,7 @@ fn lock_holder(data: &Path) -> Option<Pid> {
     let names = [data.join(lock::FILE), data.join(format!("{} (deleted)", lock::FILE))];
     let processes = std::fs::read_dir("/proc").ok()?.flatten();
     let pids = processes.filter_map(|entry| as_cluster(entry.file_name().to_str()?.parse().ok()?));
-    // A process in a container may have a directory of its own at this path.
-    let mut pids = pids.filter(|pid| !runs_another(*pid, &data));
+    let mut pids = pids.filter(|pid| kijabi_files::is_same_for(pid.as_raw_nonzero().get(), &data));
     pids.find(|pid| open_files(*pid).any(|it| it.read_link().is_ok_and(|it| names.contains(&it))))
 }
 
@@ -121,8 +120,14 @@ mod tests {
         use std::process::{Command, Stdio};
 
         let data = tempfile::tempdir().unwrap();
-        for (mount, is_found) in [("true", true), (r#"mount -t tmpfs none "$0""#, false)] {
-            let script = format!(r#"{mount}; exec -a kijabi bash -c 'echo; read' run 3>"$0/$1""#);
+        let (own, open) = (r#"mount -t tmpfs none "$0""#, r#"exec 3>"$0/$1""#);
+        for (steps, is_found) in [
+            (open.to_owned(), true),
+            (format!("{own}; {open}"), false),
+            (format!(r#"{open}; rm "$0/$1""#), true),
+            (format!(r#"{own}; {open}; rm "$0/$1""#), false),
+        ] {
+            let script = format!("{steps}; exec -a kijabi bash -c 'echo; read' run");
             let mut command = Command::new("unshare");
             command.args(["--mount", "bash", "-ec", &script]).arg(data.path()).arg(lock::FILE);
             let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -130,7 +135,7 @@ mod tests {
             let found = running(data.path());
             // Closes its input, which ends it.
             child.wait().unwrap();
-            assert_eq!(found.is_some(), is_found, "{mount}");
+            assert_eq!(found.is_some(), is_found, "{steps}");
         }
     }
 }

@@ -151,7 +151,8 @@ fn kill_leftovers(paths: &Paths) {
             name.rsplit(|byte| *byte == b'/')
                 .next()
                 .is_some_and(|n| n.starts_with(b"containerd-shim"))
-        }) && args.any(|arg| arg == socket);
+        }) && args.any(|arg| arg == socket)
+            && kijabi_files::is_same_for(pid, &paths.data);
         let group = std::fs::read_to_string(entry.path().join("cgroup")).unwrap_or_default();
         let ours = [paths.cgroup(), cgroup_names::as_slice(&paths.cgroup())];
         if shim || ours.iter().any(|ours| group.contains(&format!(":{ours}/"))) {
@@ -258,6 +259,27 @@ fn remove_cgroup(dir: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[ignore = "needs root"]
+    fn the_shim_of_a_container_with_the_same_data_path_is_left_alone() {
+        use std::io::Read as _;
+        use std::os::unix::process::ExitStatusExt as _;
+        use std::process::{Command, Stdio};
+
+        let data = tempfile::tempdir().unwrap();
+        let paths = Paths::new(data.path());
+        for (mount, signal) in [("true", Some(9)), (r#"mount -t tmpfs none "$0""#, None)] {
+            let script = format!(r#"{mount}; exec -a containerd-shim bash -c 'echo; read' "$1""#);
+            let mut command = Command::new("unshare");
+            command.args(["--mount", "bash", "-ec", &script]).args([&paths.data, &paths.socket]);
+            let mut shim = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+            shim.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+            kill_leftovers(&paths);
+            // Closes its input, which ends it if it still runs.
+            assert_eq!(shim.wait().unwrap().signal(), signal, "{mount}");
+        }
+    }
 
     #[test]
     fn quoted_words_stay_together() {
