@@ -3,6 +3,7 @@
 
 use std::path::Path;
 use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -120,21 +121,9 @@ impl Run<'_> {
                 (self.standby_of(&source).await?, format!("{MANY_PUTS} --rate={rate}"));
             // Apart, because the samples of the lag cost the source time too.
             let report = self.offer(&source, &line).await?;
-            let (from, to, lags) =
-                (Probe::new(source.endpoints())?, Probe::new(copy.endpoints())?, Latencies::new());
-            let sampling = async {
-                for number in 0.. {
-                    lags.record(0, lag(&from, &to, number).await?);
-                }
-                anyhow::Ok(())
-            };
-            tokio::select! {
-                sampled = sampling => sampled?,
-                offered = self.offer(&source, &line) => drop(offered?),
-            }
-            let p99_us = lags.percentiles().p99;
-            ensure!(p99_us > 0, "no write has arrived while the load ran");
-            (report, p99_us)
+            let (from, to) = (Probe::new(source.endpoints())?, Probe::new(copy.endpoints())?);
+            let lags = sample_during(self.offer(&source, &line), |it| lag(&from, &to, it)).await?;
+            (report, lags.percentiles().p99)
         };
         Ok(vec![
             Sample::cost("p99 of the lag, ms", p99_us as f64 / 1e3),
@@ -190,6 +179,27 @@ impl Run<'_> {
     }
 }
 
+/// Takes one numbered sample after another while `load` runs. The last one is awaited, because it may be
+/// the longest, or the only one.
+async fn sample_during<T, F: Future<Output = anyhow::Result<Duration>>>(
+    load: impl Future<Output = anyhow::Result<T>>,
+    sample: impl Fn(u64) -> F,
+) -> anyhow::Result<Latencies> {
+    let (samples, has_ended) = (Latencies::new(), AtomicBool::new(false));
+    let sampling = async {
+        for number in 0.. {
+            samples.record(0, sample(number).await?);
+            if has_ended.load(Ordering::Relaxed) {
+                break;
+            }
+        }
+        Ok(())
+    };
+    let loading = async { load.await.map(|_| has_ended.store(true, Ordering::Relaxed)) };
+    tokio::try_join!(sampling, loading)?;
+    Ok(samples)
+}
+
 /// The time from a write's acknowledgement until the copy serves it.
 async fn lag(source: &Probe, copy: &Probe, number: u64) -> anyhow::Result<Duration> {
     let value = number.to_be_bytes();
@@ -212,4 +222,21 @@ async fn pause(source: &Probe, successor: &Probe) -> Duration {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     last.elapsed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_sample_that_outlasts_the_load_counts() {
+        let taking = async |seconds| {
+            tokio::time::sleep(Duration::from_secs(seconds)).await;
+            Ok(Duration::from_secs(seconds))
+        };
+        for seconds in [[5, 9], [1, 5]] {
+            let samples = sample_during(taking(2), |it| taking(seconds[usize::from(it > 0)])).await;
+            assert_eq!(samples.unwrap().percentiles().max / 1_000_000, 5, "{seconds:?}");
+        }
+    }
 }
