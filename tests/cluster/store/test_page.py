@@ -227,11 +227,23 @@ def test_the_examples_run_beside_a_standby_on_the_machine_of_its_source():
     assert said.endswith("the copy has\nown\nkey\n")
 
 
+def test_a_stop_script_that_cannot_run_is_refused_before_the_fence():
+    promote = example("standby.md", "sh", "--stop-command").strip()
+    said = beside_a_standby(
+        "export ETCDCTL_ENDPOINTS=127.0.0.1:22379",
+        *(
+            f"""{prepare}
+            {promote} 2>&1 || echo refused
+            ETCDCTL_ENDPOINTS=127.0.0.1:2379 etcdctl del nothing"""
+            for prepare in ("", "echo true >stop-etcd.sh")
+        ),
+    )
+    has(said, *("./stop-etcd.sh is not an executable file", "refused") * 2)
+
+
 def test_the_advice_after_a_failed_or_interrupted_promotion_lifts_the_fence():
-    failing = example("standby.md", "sh", "--stop-command").strip()
-    interrupted = [
-        failing.replace("./stop-etcd.sh", f"'kill -{it} $PPID; exec sleep 600'") for it in ("INT", "TERM")
-    ]
+    pasted = example("standby.md", "sh", "--stop-command").strip()
+    commands = ("/bin/false", *(f"'kill -{it} $PPID; exec sleep 600'" for it in ("INT", "TERM")))
     write = "ETCDCTL_ENDPOINTS=127.0.0.1:2379 etcdctl del nothing 2>&1"
     said = beside_a_standby(
         "export ETCDCTL_ENDPOINTS=127.0.0.1:22379",
@@ -241,7 +253,7 @@ def test_the_advice_after_a_failed_or_interrupted_promotion_lifts_the_fence():
             {write} || true
             {promote} --abort
             {write}"""
-            for promote in (failing, *interrupted)
+            for promote in (pasted.replace("./stop-etcd.sh", it) for it in commands)
         ),
     )
     fenced = ("add --abort", "corrupt cluster", "aborted: the source takes writes again")

@@ -1,10 +1,13 @@
 //! `kijabi standby promote`. Each step is recorded by the standby, so the command can be run again.
 
+use std::path::Path;
+
 use anyhow::{Context as _, anyhow, ensure};
 use kijabi_common::clock;
 use kijabi_proto::standby::promote_request::Step;
 use kijabi_proto::standby::{PromoteRequest, Role};
 use kijabi_store_flags::StoreFlags;
+use rustix::fs::{Access, access};
 
 use super::connect::Leader;
 use super::{Promote, status};
@@ -69,6 +72,13 @@ fn request(step: Step) -> PromoteRequest {
 }
 
 async fn promote(leader: &mut Leader<'_>, stop_command: Option<&str>) -> anyhow::Result<()> {
+    if let Some(script) = stop_command.and_then(script_of) {
+        ensure!(
+            script.is_file() && access(script, Access::EXEC_OK).is_ok(),
+            "--stop-command: {} is not an executable file. This command has changed nothing",
+            script.display()
+        );
+    }
     say(format_args!("comparing hashes, leases and users; then fencing the source"));
     let has_stop_command = stop_command.is_some();
     leader.step(PromoteRequest { has_stop_command, ..request(Step::Prepare) }).await?;
@@ -105,6 +115,13 @@ async fn promote(leader: &mut Leader<'_>, stop_command: Option<&str>) -> anyhow:
         promotion.revision
     ));
     Ok(())
+}
+
+/// The file that a shell command begins with, if the shell takes that word literally.
+fn script_of(command: &str) -> Option<&Path> {
+    let word = command.split_ascii_whitespace().next()?;
+    let is_literal = word.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
+    (is_literal && word.contains('/')).then(|| Path::new(word))
 }
 
 async fn stop(command: &str) -> anyhow::Result<()> {
