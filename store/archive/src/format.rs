@@ -86,7 +86,7 @@ pub(crate) struct Header {
     pub(crate) raft_index: u64,
     #[prost(int64, tag = "16")]
     pub(crate) compacted: i64,
-    /// Changes whenever the source's users and roles do; 0 from etcd 3.4, which does not tell.
+    /// Changes whenever the source's users and roles do, unless it has [`AUTH_BY_NAMES`].
     #[prost(uint64, tag = "17")]
     pub(crate) auth: u64,
     /// The leases that its events name.
@@ -105,6 +105,10 @@ pub(crate) struct Header {
     #[prost(uint64, tag = "20")]
     pub(crate) attached_at: u64,
 }
+
+/// Marks a [`Header::auth`] from etcd 3.4, which does not tell its auth revision. It is a hash of the
+/// names of users and roles and of whether a login is needed, so it misses passwords and rights.
+pub(crate) const AUTH_BY_NAMES: u64 = 1 << 63;
 
 impl Header {
     /// For how long a moment can be restored.

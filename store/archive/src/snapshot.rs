@@ -20,7 +20,7 @@ use kijabi_source::{Head, Link};
 use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 use ring::digest::{Context, SHA256};
 
-use crate::format::{Fault, Mark, Snapshot, fingerprint};
+use crate::format::{AUTH_BY_NAMES, Fault, Mark, Snapshot, fingerprint};
 
 const HASH_BYTES: usize = 32;
 const BUFFER_BYTES: usize = 256 << 10;
@@ -54,10 +54,16 @@ pub(crate) fn path_of(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
-/// A number that changes with the source's users and roles.
+/// The source's [`Header::auth`](crate::format::Header::auth).
 pub(crate) async fn auth(link: &Link) -> Result<u64, kijabi_source::Error> {
-    let status = link.auth_status().await?;
-    Ok(status.map_or(0, |(is_enabled, revision)| revision << 1 | u64::from(is_enabled)))
+    if let Some((is_enabled, revision)) = link.auth_status().await? {
+        return Ok(revision << 1 | u64::from(is_enabled));
+    }
+    let Some([users, roles]) = link.users_and_roles().await? else { return Ok(0) };
+    let is_open = link.open_revision().await?.is_some();
+    let counts = [users.len(), roles.len()];
+    let names = [users, roles].concat().join("\0");
+    Ok(fingerprint(format!("{is_open} {counts:?} {names}").as_bytes()) | AUTH_BY_NAMES)
 }
 
 /// Asks the source for nothing unless there is room for the snapshot and for its packed copy.

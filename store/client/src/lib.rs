@@ -64,12 +64,12 @@ impl Connection {
         Ok(AuthClient::new(self.channel()).auth_status(request).await?.into_inner())
     }
 
-    /// Whether the store has any user or role.
-    pub async fn has_users_or_roles(&self) -> Result<bool, Status> {
+    /// The names of the store's users, and those of its roles.
+    pub async fn users_and_roles(&self) -> Result<[Vec<String>; 2], Status> {
         let mut client = AuthClient::new(self.channel());
         let users = client.user_list(self.request(pb::AuthUserListRequest {})).await?;
         let roles = client.role_list(self.request(pb::AuthRoleListRequest {})).await?;
-        Ok(!users.get_ref().users.is_empty() || !roles.get_ref().roles.is_empty())
+        Ok([users.into_inner().users, roles.into_inner().roles])
     }
 
     /// The channel, for a generated client.

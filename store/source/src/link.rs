@@ -177,8 +177,10 @@ impl Link {
         }
     }
 
-    pub async fn has_users_or_roles(&self) -> Result<bool, Error> {
-        self.within(CALL_TIMEOUT, self.connection.has_users_or_roles()).await
+    /// Their names; `None` if there is neither a user nor a role.
+    pub async fn users_and_roles(&self) -> Result<Option<[Vec<String>; 2]>, Error> {
+        let names = self.within(CALL_TIMEOUT, self.connection.users_and_roles()).await?;
+        Ok(Some(names).filter(|it| !it.iter().all(Vec::is_empty)))
     }
 
     pub async fn members(&self) -> Result<Vec<pb::Member>, Error> {

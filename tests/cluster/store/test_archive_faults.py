@@ -136,6 +136,39 @@ def test_a_lease_keeps_its_ttl_if_the_source_stops_before_it_is_asked(servers, s
         kill(member)
 
 
+@both
+def test_a_restore_has_the_users_and_the_auth_of_its_moment(servers, source, place):
+    def etcdctl(member, words):
+        return run("etcdctl", f"--endpoints={member.url}", "--user=root:pw", *words.split())
+
+    for words in ("user add root:pw", "user add old:pw", "user grant-role root root"):
+        run("etcdctl", f"--endpoints={source.url}", *words.split())
+    Archiver(source, place, "--user=root:pw").reaches(1)
+    changes = ["auth enable", "user add new:pw", "user delete old", "role add reader"]
+    for count, change in enumerate(changes, start=2):
+        etcdctl(source, change)
+        eventually(lambda count=count: len(snapshots(place)) == count, f"a snapshot after {change}")
+    member = Member(servers, "heir")
+    run("kijabi", "backup", "restore", place, *member.identity())
+    member.start(KIJABI)
+    assert eventually(lambda: etcdctl(member, "user list")) == etcdctl(source, "user list")
+    assert etcdctl(member, "role list") == etcdctl(source, "role list")
+    assert "user name is empty" in attempt("kijabi", "kv", "get", "a", f"--endpoints={member.url}")[1]
+
+
+@both
+def test_a_restore_warns_of_a_password_that_it_may_lack(servers, source, place):
+    etcdctl = ("etcdctl", f"--endpoints={source.url}")
+    run(*etcdctl, "user", "add", "bob:pw")
+    archiver = Archiver(source, place, "--max-lag=1h")
+    archiver.reaches(1)
+    subprocess.run([*etcdctl, "user", "passwd", "bob", "--interactive=false"], input=b"new\n", check=True)
+    put(source, "secret")
+    archiver.stop()
+    code, said = attempt("kijabi", "backup", "restore", place, *Member(servers, "heir").identity())
+    assert code == 0 and "users and roles are those of" in said, said
+
+
 def test_a_restore_warns_of_a_change_of_users_just_before_the_end(servers, source, place):
     run("etcdctl", f"--endpoints={source.url}", "user", "add", "bob:pw")
     archiver = Archiver(source, place, "--max-lag=1h")

@@ -13,7 +13,7 @@ use kijabi_bucket::Folder;
 
 use super::database::Plan;
 use super::moment::{Progress, Target};
-use crate::format::{Fault, Segment, Snapshot, time};
+use crate::format::{AUTH_BY_NAMES, Fault, Segment, Snapshot, time};
 use crate::index::{Chain, Index};
 use crate::snapshot::{self, work_file};
 
@@ -84,11 +84,14 @@ pub async fn restore(
             warnings.push(format!("{} {fault}", folder.location().join(&base.name())));
             continue;
         }
-        if fetched.auth != base.auth {
+        if fetched.auth != base.auth || base.auth & AUTH_BY_NAMES != 0 {
             let taken = time(base.time_ms);
-            warnings.push(format!(
-                "users and roles are those of {taken}, and were changed since: check them"
-            ));
+            let why = if fetched.auth == base.auth {
+                "etcd 3.4 does not tell of every later change"
+            } else {
+                "were changed since"
+            };
+            warnings.push(format!("users and roles are those of {taken}, and {why}: check them"));
         }
         let Fetched { spool, lengths, compacted, attachments, skipped, .. } = fetched;
         warnings.extend(skipped.iter().map(|it| format!("{it}; a snapshot has its revisions")));

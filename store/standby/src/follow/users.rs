@@ -67,7 +67,7 @@ pub(crate) async fn copy(leader: &Leader, link: &Link) -> Result<bool, Error> {
     let has_any = leader
         .replica
         .read(|it| !it.auth().user_names().is_empty() || !it.auth().role_names().is_empty());
-    if has_any || link.has_users_or_roles().await? {
+    if has_any || link.users_and_roles().await?.is_some() {
         copy_from_snapshot(leader, link).await?;
     }
     Ok(false)
