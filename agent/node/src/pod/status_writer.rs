@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kijabi_client::Key;
+use kijabi_client::outcome::LATE_WRITE_MAX;
 use kijabi_client::pods::{has_ended, is_terminal};
 use kijabi_common::backoff::Backoff;
 use kijabi_common::clock::{self, Instant};
@@ -34,11 +35,11 @@ const RETRY: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::fro
 struct Request {
     /// What it will send. Replacing this has no effect once the turn has come.
     status: Arc<Mutex<Arc<PodStatus>>>,
-    task: AbortOnDropHandle<Result<Option<Written>, ApiError>>,
+    task: AbortOnDropHandle<Option<Sent>>,
 }
 
-/// A status that the API took, and the new resourceVersion.
-type Written = (Arc<PodStatus>, String);
+/// A status that was sent, and the new resourceVersion if the API took it.
+type Sent = (Arc<PodStatus>, Result<String, ApiError>);
 
 pub(super) struct StatusWriter {
     updates: watch::Receiver<Update>,
@@ -53,6 +54,8 @@ pub(super) struct StatusWriter {
     request: Option<Request>,
     /// Whether the last write failed.
     is_retry: bool,
+    /// Until then a failed write may still arrive, and would revive the pod if it had ended.
+    ends_after: Instant,
 }
 
 impl StatusWriter {
@@ -65,6 +68,7 @@ impl StatusWriter {
             watched: None,
             request: None,
             is_retry: false,
+            ends_after: clock::now(),
         }
     }
 
@@ -144,34 +148,46 @@ impl StatusWriter {
         let (status, is_retry) = (Arc::new(Mutex::new(status)), self.is_retry);
         let (latest, updates, written) =
             (status.clone(), self.updates.clone(), self.written.clone());
+        let ends_after = self.ends_after;
         let task = tasks::spawn("pod-status", async move {
-            let _turn = source.status_turn(&key.namespace, is_retry).await;
+            let (_turn, status) = loop {
+                let turn = source.status_turn(&key.namespace, is_retry).await;
+                let status = latest.lock().clone();
+                if !is_terminal(status.phase.as_deref()) || ends_after <= clock::now() {
+                    break (turn, status);
+                }
+                drop(turn);
+                tokio::time::sleep_until(ends_after).await;
+            };
             let pod = updates.borrow().pod.clone();
-            let status = latest.lock().clone();
             if would_revive(&pod, &status) {
-                return Ok(None);
+                return None;
             }
             let uid = pod.metadata.uid.as_deref().unwrap_or_default();
             let patch = patch(uid, &pod, written.as_deref(), &status);
-            let version = source.patch_pod_status(&key.namespace, &key.name, patch).await;
-            version.map(|version| Some((status, version)))
+            Some((status, source.patch_pod_status(&key.namespace, &key.name, patch).await))
         });
         self.request = Some(Request { status, task: AbortOnDropHandle::new(task) });
     }
 
     /// Waits for the request, if there is one.
     async fn finish(&mut self, pod: &Pod) -> bool {
-        let Some(Request { task, .. }) = &mut self.request else { return true };
-        let outcome = task.await.unwrap_or_else(|error| Err(ApiError::Other(error.to_string())));
-        (self.request, self.is_retry) = (None, matches!(outcome, Err(ApiError::Other(_))));
-        match outcome {
-            Ok(Some((status, version))) => {
+        let Some(Request { status, task }) = &mut self.request else { return true };
+        let sent = task.await.unwrap_or_else(|error| {
+            Some((status.lock().clone(), Err(ApiError::Other(error.to_string()))))
+        });
+        (self.request, self.is_retry) = (None, matches!(sent, Some((_, Err(ApiError::Other(_))))));
+        match sent {
+            Some((status, Ok(version))) => {
                 self.written = Some(status);
                 self.version = version.parse().ok().map(|version| (version, clock::now()));
             }
             // Ended, deleted or recreated, which the watch will report.
-            Ok(None) | Err(ApiError::NotFound(_) | ApiError::Conflict(_)) => {}
-            Err(ApiError::Other(error)) => {
+            None | Some((_, Err(ApiError::NotFound(_) | ApiError::Conflict(_)))) => {}
+            Some((status, Err(ApiError::Other(error)))) => {
+                if !is_terminal(status.phase.as_deref()) {
+                    self.ends_after = clock::now() + LATE_WRITE_MAX;
+                }
                 tracing::warn!(pod = %Key::of(pod), %error, "cannot update the pod status");
                 return false;
             }

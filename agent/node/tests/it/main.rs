@@ -11,6 +11,7 @@ use std::time::Duration;
 use kijabi_agent::events::Recorder;
 use kijabi_agent::pod::{Known, NodeContext, Shared};
 use kijabi_agent::runtime::memory::{Addresses, Memory};
+use kijabi_client::outcome::LATE_WRITE_MAX;
 use kijabi_common::tasks::Shutdown;
 use serde_json::{Value, json};
 
@@ -163,6 +164,24 @@ async fn a_pod_that_waits_for_its_turn_sends_only_its_latest_status() {
     eventually("the next is ready", || async { is_ready(&api.pod(&uid).unwrap()) }).await;
     let turns = [false, false, true].map(|is_retry| ("default".to_owned(), is_retry));
     assert_eq!(api.status_turns.lock().await[..3], turns);
+    shutdown.trigger();
+    running.await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_does_not_end_while_a_failed_status_write_could_revive_it() {
+    let (api, shutdown) = (FakeApi::new(), Shutdown::new());
+    let running = node(&api, 110, &shutdown);
+    for failures in [0, 1] {
+        *api.failing_patches.lock() = failures;
+        let (created, uid) = (tokio::time::Instant::now(), api.create(pod(1)));
+        eventually("it is ready", || async { is_ready(&api.pod(&uid).unwrap()) }).await;
+        api.delete(&uid, 30);
+        let has_ended = || api.pod(&uid).is_none_or(|it| it["status"]["phase"] != "Running");
+        eventually("it has ended", || async { has_ended() }).await;
+        assert_eq!(created.elapsed() >= LATE_WRITE_MAX, failures > 0, "{:?}", created.elapsed());
+        eventually("it is gone", || async { api.pods().is_empty() }).await;
+    }
     shutdown.trigger();
     running.await.unwrap();
 }
