@@ -227,18 +227,24 @@ def test_the_examples_run_beside_a_standby_on_the_machine_of_its_source():
     assert said.endswith("the copy has\nown\nkey\n")
 
 
-def test_a_stop_script_that_cannot_run_is_refused_before_the_fence():
+def test_a_stop_command_that_cannot_run_is_refused_before_the_fence():
     promote = example("standby.md", "sh", "--stop-command").strip()
+    attempts = [
+        ("", "./stop-etcd.sh"),
+        ("echo true >stop-etcd.sh", "./stop-etcd.sh"),
+        ("chmod +x stop-etcd.sh", "stop-etcd.sh"),
+        ("", "'sytemctl stop etcd'"),
+    ]
     said = beside_a_standby(
         "export ETCDCTL_ENDPOINTS=127.0.0.1:22379",
         *(
             f"""{prepare}
-            {promote} 2>&1 || echo refused
+            {promote.replace("./stop-etcd.sh", command)} 2>&1 || echo refused
             ETCDCTL_ENDPOINTS=127.0.0.1:2379 etcdctl del nothing"""
-            for prepare in ("", "echo true >stop-etcd.sh")
+            for prepare, command in attempts
         ),
     )
-    has(said, *("./stop-etcd.sh is not an executable file", "refused") * 2)
+    has(said, *("is missing or not executable", "refused") * len(attempts))
 
 
 def test_the_advice_after_a_failed_or_interrupted_promotion_lifts_the_fence():

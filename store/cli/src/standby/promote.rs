@@ -1,13 +1,11 @@
 //! `kijabi standby promote`. Each step is recorded by the standby, so the command can be run again.
 
-use std::path::Path;
-
 use anyhow::{Context as _, anyhow, ensure};
 use kijabi_common::clock;
 use kijabi_proto::standby::promote_request::Step;
 use kijabi_proto::standby::{PromoteRequest, Role};
 use kijabi_store_flags::StoreFlags;
-use rustix::fs::{Access, access};
+use tokio::process::Command;
 
 use super::connect::Leader;
 use super::{Promote, status};
@@ -72,12 +70,8 @@ fn request(step: Step) -> PromoteRequest {
 }
 
 async fn promote(leader: &mut Leader<'_>, stop_command: Option<&str>) -> anyhow::Result<()> {
-    if let Some(script) = stop_command.and_then(script_of) {
-        ensure!(
-            script.is_file() && access(script, Access::EXEC_OK).is_ok(),
-            "--stop-command: {} is not an executable file. This command has changed nothing",
-            script.display()
-        );
+    if let Some(command) = stop_command {
+        check_program(command).await?;
     }
     say(format_args!("comparing hashes, leases and users; then fencing the source"));
     let has_stop_command = stop_command.is_some();
@@ -117,17 +111,26 @@ async fn promote(leader: &mut Leader<'_>, stop_command: Option<&str>) -> anyhow:
     Ok(())
 }
 
-/// The file that a shell command begins with, if the shell takes that word literally.
-fn script_of(command: &str) -> Option<&Path> {
-    let word = command.split_ascii_whitespace().next()?;
-    let is_literal = word.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
-    (is_literal && word.contains('/')).then(|| Path::new(word))
+/// Fails if the shell could not run the command's first word. One that it would expand is not checked.
+async fn check_program(command: &str) -> anyhow::Result<()> {
+    const FIND: &str =
+        r#"case $0 in */*) [ -f "$0" ] && [ -x "$0" ] ;; *) command -v "$0" ;; esac"#;
+    let is_literal =
+        |word: &&str| word.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
+    let Some(word) = command.split_ascii_whitespace().next().filter(is_literal) else {
+        return Ok(());
+    };
+    let found = Command::new("/bin/sh").args(["-c", FIND, word]).output().await;
+    ensure!(
+        found.context("cannot run /bin/sh for --stop-command")?.status.success(),
+        "--stop-command: {word} is missing or not executable. This command has changed nothing"
+    );
+    Ok(())
 }
 
 async fn stop(command: &str) -> anyhow::Result<()> {
     say(format_args!("running {command}"));
-    let running =
-        tokio::process::Command::new("/bin/sh").args(["-c", command]).kill_on_drop(true).status();
+    let running = Command::new("/bin/sh").args(["-c", command]).kill_on_drop(true).status();
     let status = running.await.with_context(|| format!("cannot run --stop-command. {PENDING}"))?;
     ensure!(status.success(), "--stop-command has failed ({status}). {PENDING}");
     Ok(())
