@@ -41,9 +41,11 @@ pub(crate) fn start(context: &Context, ca_pem: &str, object_counts: &ObjectCount
     });
     secrets.feed(&queue);
     let (to, known) = (queue.clone(), secrets.clone());
-    object_counts.on_removal("ServiceAccount", move |namespace, name| {
-        for secret in known.in_namespace(namespace) {
-            if plan::account_of(&secret) == name {
+    object_counts.on_removal("ServiceAccount", move |gone| {
+        for secret in
+            gone.map_or_else(|| known.all(), |(namespace, _)| known.in_namespace(namespace))
+        {
+            if gone.is_none_or(|(_, name)| plan::account_of(&secret) == name) {
                 to.add(Key::of(&*secret));
             }
         }

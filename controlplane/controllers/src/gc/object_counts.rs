@@ -13,8 +13,9 @@ use crate::discovery::ServedKind;
 
 /// Called with the namespace whose counts changed; empty means any.
 type Listener = Box<dyn Fn(&str) + Send + Sync>;
-/// Called with an object's namespace and name.
-type RemovalListener = Box<dyn Fn(&str, &str) + Send + Sync>;
+/// Called with an object's namespace and name, or with `None` after a list of its kind: an object
+/// that came and went before that was never seen.
+type RemovalListener = Box<dyn Fn(Option<(&str, &str)>) + Send + Sync>;
 type CountListener = Box<dyn Fn(&CountChange<'_>) + Send + Sync>;
 
 /// An object has come or gone.
@@ -58,11 +59,11 @@ impl ObjectCounts {
         self.count_listeners.lock().push(Box::new(listener));
     }
 
-    /// The same, but only when an object of this kind is gone.
+    /// The same, but only when an object of this kind may be gone.
     pub(crate) fn on_removal(
         &self,
         kind: &'static str,
-        listener: impl Fn(&str, &str) + Send + Sync + 'static,
+        listener: impl Fn(Option<(&str, &str)>) + Send + Sync + 'static,
     ) {
         self.removal_listeners.write().push((kind, Box::new(listener)));
     }
@@ -104,8 +105,13 @@ impl ObjectCounts {
 
     pub(super) fn remove(&self, object: &Identity) {
         self.change(object, 0, |count| count.saturating_sub(1));
-        for (_, listener) in self.removal_listeners.read().iter().filter(|it| it.0 == object.kind) {
-            listener(object.namespace.as_deref().unwrap_or_default(), &object.name);
+        let namespace = object.namespace.as_deref().unwrap_or_default();
+        self.notify_removal(&object.kind, Some((namespace, &object.name)));
+    }
+
+    fn notify_removal(&self, kind: &str, object: Option<(&str, &str)>) {
+        for (_, listener) in self.removal_listeners.read().iter().filter(|it| it.0 == kind) {
+            listener(object);
         }
     }
 
@@ -131,13 +137,14 @@ impl ObjectCounts {
         self.notify(namespace);
     }
 
-    /// Marks the kind's initial list as complete.
+    /// Marks a list of the kind as complete.
     pub(super) fn listed(&self, kind: &ServedKind) {
         let key = (kind.resource.group.clone(), kind.resource.plural.clone());
         let known = self.state.lock().listed.insert(key, kind.resource.clone());
         if known.is_none_or(|known| known.kind != kind.resource.kind) {
             self.notify("");
         }
+        self.notify_removal(&kind.resource.kind, None);
     }
 
     fn notify(&self, namespace: &str) {
@@ -147,9 +154,22 @@ impl ObjectCounts {
 
 #[cfg(test)]
 mod tests {
+    use kube::api::GroupVersionKind;
     use kube::discovery::ApiResource;
 
     use super::*;
+
+    #[test]
+    fn each_list_may_have_missed_a_removal() {
+        let (object_counts, told) = (ObjectCounts::default(), Arc::new(Mutex::new(Vec::new())));
+        let to = told.clone();
+        object_counts.on_removal("Boat", move |gone| to.lock().push(gone.is_none()));
+        for kind in ["Boat", "Yacht", "Boat"] {
+            let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("example.com", "v1", kind));
+            object_counts.listed(&ServedKind { resource, is_namespaced: true, verbs: Vec::new() });
+        }
+        assert_eq!(*told.lock(), [true, true]);
+    }
 
     #[test]
     fn a_number_is_known_once_the_kind_has_listed() {
