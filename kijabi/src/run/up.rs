@@ -166,7 +166,7 @@ pub(crate) async fn label_control_plane(admin: kube::Client, node_name: String) 
 }
 
 /// An existing label keeps its value: manifests for k3s select `true`.
-async fn add_role(nodes: &Api<Node>, name: &str) -> kube::Result<()> {
+pub(crate) async fn add_role(nodes: &Api<Node>, name: &str) -> kube::Result<()> {
     let found = nodes.get(name).await?.metadata;
     if found.labels.is_some_and(|labels| labels.contains_key(CONTROL_PLANE)) {
         return Ok(());

@@ -21,7 +21,7 @@ use crate::backup::cluster::original;
 use crate::cli::machine as flags;
 use crate::cluster::{bootstrap_token, discovery, kubeadm, level};
 use crate::machine::address;
-use crate::machine::api::{ready, until, wait_for_api};
+use crate::machine::api::{ready, until, until_done, wait_for_api};
 use crate::machine::applied::Applied;
 use crate::machine::configuration::Configuration;
 use crate::machine::ingress::IngressPorts;
@@ -31,7 +31,7 @@ use crate::machine::settings::{ControlPlane, Settings};
 use crate::machine::{encryption, layout, lock, service};
 use crate::migrate as takeover;
 use crate::process::say;
-use crate::run::failover;
+use crate::run::{failover, up};
 
 /// Makes this machine the first one of a new cluster.
 pub(crate) async fn init(mut args: flags::Init) -> anyhow::Result<()> {
@@ -429,7 +429,13 @@ pub(crate) async fn start_and_wait(
     say(format_args!("[init] the API server is ready"));
     let nodes: Api<Node> = Api::all(client.clone());
     let state = wait_for_node(&nodes, data, settings, since).await?;
-    say(format_args!("[init] node {} is {state}", settings.node_name));
+    // The service adds the label too, but perhaps only after the user's next command: a restore,
+    // for one, finds the old masters by it. A webhook that is down must not stop this one.
+    let name = &settings.node_name;
+    if let Err(error) = until_done(async || Ok(up::add_role(&nodes, name).await?)).await {
+        say(format_args!("[WARNING] node {name} has no control plane label yet: {error:#}"));
+    }
+    say(format_args!("[init] node {name} is {state}"));
     Ok(client)
 }
 

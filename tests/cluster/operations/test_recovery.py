@@ -24,6 +24,7 @@ pytestmark = pytest.mark.timeout(900)
 _, SECOND, THIRD = MASTERS
 WORKER, SPARE = WORKERS
 SECRET = {"word": "c2VzYW1l"}
+ROLE = "node-role.kubernetes.io/control-plane"
 
 
 @pytest.fixture(scope="module")
@@ -213,7 +214,16 @@ def test_the_founder_is_replaced_at_its_address(lab):
     join = join_line(lab, SECOND, as_master=True)
     lose(lab, FIRST)
     lab.kijabi(FIRST, f"{join} {identity(lab, FIRST)}")
+    assert lab.admin().nodes.names(labelSelector=ROLE) == MASTERS
     assert sorted(members(lab)) == MASTERS and lab.admin().secrets.get("kept")["data"] == SECRET
+
+
+def test_a_join_ends_only_when_the_master_has_its_role(lab):
+    """The service has added the label once and is done, so only the join can bring it back."""
+    (admin := lab.admin()).nodes.patch(SECOND, {"metadata": {"labels": {ROLE: None}}})
+    pid = lab.pid(SECOND)
+    lab.kijabi(SECOND, f"{join_line(lab, FIRST, as_master=True)} {identity(lab, SECOND)}")
+    assert admin.nodes.names(labelSelector=ROLE) == MASTERS and lab.pid(SECOND) == pid
 
 
 def test_the_status_names_a_backup_in_s3(lab, backups):
@@ -291,7 +301,8 @@ def test_the_cluster_comes_back_from_s3_at_another_address(lab, backups):
     init = f"init {identity(lab, SPARE)} --token {TOKEN} --control-plane-endpoint {SPARE}"
     init += " --etcd-arg quota-backend-bytes=4294967296 --backup-dir s3://kijabi/by-itself --from-backup"
     assert "was cut short" in lab.kijabi(SPARE, f"{init} s3://kijabi/cut.tar", check=False)
-    lab.kijabi(SPARE, f"{init} s3://kijabi/by-hand/whole.tar")
+    said = lab.kijabi(SPARE, f"{init} s3://kijabi/by-hand/whole.tar")
+    assert re.findall(r"node (\S+) was deleted", said) == MASTERS, said
     lab.kijabi(WORKER, f"join {lab.address(SPARE)} --token {TOKEN} {TRUSTING} {identity(lab, WORKER)}")
 
     admin = lab.old_admin
