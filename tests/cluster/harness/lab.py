@@ -28,6 +28,23 @@ def data(machine):
     return Path(os.environ["KIJABI_LAB_DATA"], os.environ["KIJABI_LAB"], machine, "data")
 
 
+def register(name: str, directory: Path) -> None:
+    """Has `cluster-tests.sh down` destroy a test's own lab, if an interrupted test leaves it."""
+    with open(os.environ.get("KIJABI_OWN_LABS", os.devnull), "a") as labs:
+        print(name, directory, file=labs)
+
+
+@contextlib.contextmanager
+def temporary_data(place: str | Path | None = None) -> Iterator[Path]:
+    """A directory for KIJABI_LAB_DATA. A lab that is left in it stays: it mounts the host's cgroups."""
+    directory = Path(tempfile.mkdtemp(prefix="kj-", dir=place))
+    try:
+        yield directory
+    finally:
+        if not any(directory.iterdir()):
+            directory.rmdir()
+
+
 def kubelet_directory(machine):
     """What a machine sees as /var/lib/kubelet."""
     return data(machine).parent / "kubelet"

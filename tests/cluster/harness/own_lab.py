@@ -3,7 +3,6 @@
 import contextlib
 import os
 import subprocess
-import tempfile
 import threading
 import time
 from collections.abc import Iterator
@@ -73,8 +72,7 @@ class Lab:
     @contextlib.contextmanager
     def running(self, machine: str, *arguments: str) -> Iterator["Lab"]:
         """`arguments` are for `lab.sh up`. Meanwhile the calling thread is in the machine's network."""
-        with open(os.environ.get("KIJABI_OWN_LABS", os.devnull), "a") as labs:
-            print(self.name, self.folder.parent, file=labs)
+        lab.register(self.name, self.folder.parent)
         try:
             self.control("up", *arguments)
             with lab.network_of(f"/run/netns/{self.name}-{machine}"):
@@ -222,10 +220,10 @@ def own_lab(*arguments, workers=1, network="", system="", place="/var/tmp"):
     Nodes pull every image from a registry with a password, which has `busybox:1` and `images.push`'s.
     """
     with Servers() as servers, pytest.MonkeyPatch.context() as patch:
-        labs = servers.enter_context(tempfile.TemporaryDirectory(prefix="kj-", dir=place))
+        labs = servers.enter_context(lab.temporary_data(place))
         boot = BOOT.format(directory=servers.directory, network=network, system=system)
         patch.setenv("KIJABI_LAB", f"h{os.getpid()}")
-        patch.setenv("KIJABI_LAB_DATA", labs)
+        patch.setenv("KIJABI_LAB_DATA", str(labs))
         patch.setenv("KIJABI_LAB_BOOT", servers.file("boot", boot))
         registries = _registries(servers)
         image.cache_clear()

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from .api import Api
-from .lab import ROOT, run
+from .lab import ROOT, register, run, temporary_data
 from .ports import free_port
 from .servers import Servers
 from .wait import eventually
@@ -141,12 +141,13 @@ class Master:
     """A lab of its own, by default of one master, which goes with `servers`."""
 
     def __init__(self, servers: Servers, *init_flags: str, machines=("--workers", "0")) -> None:
-        name = servers.directory.name
-        self.data = servers.directory / name / "m-k8s" / "data"
+        name, labs = servers.directory.name, servers.enter_context(temporary_data())
+        register(name, labs)
+        self.data = labs / name / "m-k8s" / "data"
         program = str(shutil.which("kijabi"))
         self._variables = {
             "KIJABI_LAB": name,
-            "KIJABI_LAB_DATA": str(servers.directory),
+            "KIJABI_LAB_DATA": str(labs),
             "KIJABI_BINARY": program,
         }
         servers.callback(self.lab, "destroy")

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from harness import eventually, lab
+from harness.own_lab import Lab, own_lab
 
 SUITE = """
 import pathlib, signal, pytest
@@ -44,3 +45,23 @@ def test_an_interrupted_run_ends_and_removes_its_labs(tmp_path):
     assert not (tmp_path / "second").exists()
     assert not list(Path("/run/netns").glob(f"{name}*"))
     assert not list(Path(os.environ["KIJABI_LAB_DATA"]).glob(f"{name}*"))
+
+
+@pytest.mark.long
+def test_a_lab_whose_removal_is_interrupted_can_still_be_removed(monkeypatch):
+    control, left = Lab.control, []
+
+    def interrupted(own, *arguments):
+        if arguments == ("destroy",):
+            left.append(own)
+            raise KeyboardInterrupt
+        return control(own, *arguments)
+
+    monkeypatch.setattr(Lab, "control", interrupted)
+    with pytest.raises(KeyboardInterrupt), own_lab(workers=0):
+        pass
+    [own] = left
+    monkeypatch.setenv("KIJABI_LAB_DATA", str(own.folder.parent))
+    control(own, "destroy")
+    own.folder.parent.rmdir()
+    assert not list(Path("/run/netns").glob(f"{own.name}-*"))
