@@ -159,7 +159,7 @@ async fn is_usable(data: &Path, address: IpAddr) -> bool {
 
 async fn take_successors(data: &Path, settings: &mut Settings) -> anyhow::Result<()> {
     let new = successor(data, settings, true).await;
-    let (mut state, all) = (AddressState::load(data), address_state::assigned());
+    let (mut state, all) = (AddressState::edit(data), address_state::assigned());
     if let Some(new) = new {
         tracing::warn!(old = %settings.node_ip, %new, "this machine's address has changed");
         if state.note_move(settings.node_ip, new, &all) {
@@ -168,7 +168,7 @@ async fn take_successors(data: &Path, settings: &mut Settings) -> anyhow::Result
             settings.second_node_ip = settings.second_node_ip.map(beside);
         }
         // Record the old address first.
-        state.save(data)?;
+        state.save()?;
         settings.node_ip = new;
         save(data, settings)?;
     }
@@ -182,7 +182,7 @@ async fn take_successors(data: &Path, settings: &mut Settings) -> anyhow::Result
         state.second_device = Some(device.to_owned());
     }
     state.note(settings.node_ip, &all);
-    state.save(data)
+    state.save()
 }
 
 /// The file's backup schedule may be newer than this process, and an old one would count as an edit.

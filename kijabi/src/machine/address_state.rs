@@ -4,9 +4,11 @@
 //! loses its address must not move to its second interface.
 
 use std::net::{IpAddr, SocketAddr};
+use std::ops::{Deref, DerefMut};
 use std::path::Path;
 
 use kijabi_common::ip::{self, Family, IpNet, OfFamily as _};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 pub(super) const FILE: &str = "address.json";
@@ -41,6 +43,36 @@ pub(crate) struct AddressState {
     /// The device of its address of the other IP family.
     pub(super) second_device: Option<String>,
     detour: Option<Detour>,
+}
+
+/// The state, which no other task of this process can change until this is dropped.
+pub(crate) struct Edit<'a> {
+    state: AddressState,
+    data: &'a Path,
+    _turn: MutexGuard<'static, ()>,
+}
+
+impl Edit<'_> {
+    pub(crate) fn save(&self) -> anyhow::Result<()> {
+        if self.state == AddressState::load(self.data) {
+            return Ok(());
+        }
+        Ok(kijabi_pki::write_private(&self.data.join(FILE), &serde_json::to_vec(&self.state)?)?)
+    }
+}
+
+impl Deref for Edit<'_> {
+    type Target = AddressState;
+
+    fn deref(&self) -> &AddressState {
+        &self.state
+    }
+}
+
+impl DerefMut for Edit<'_> {
+    fn deref_mut(&mut self) -> &mut AddressState {
+        &mut self.state
+    }
 }
 
 /// Records that a worker moved to another interface automatically.
@@ -129,11 +161,11 @@ impl AddressState {
         serde_json::from_slice(&bytes).unwrap_or_default()
     }
 
-    pub(crate) fn save(&self, data: &Path) -> anyhow::Result<()> {
-        if *self == Self::load(data) {
-            return Ok(());
-        }
-        Ok(kijabi_pki::write_private(&data.join(FILE), &serde_json::to_vec(self)?)?)
+    /// Loads the state for a change. Several tasks write the file, so they take turns.
+    pub(crate) fn edit(data: &Path) -> Edit<'_> {
+        static WRITER: Mutex<()> = Mutex::new(());
+        let turn = WRITER.lock();
+        Edit { state: Self::load(data), data, _turn: turn }
     }
 
     /// Notes that the machine has `address`, if it is among `all`.

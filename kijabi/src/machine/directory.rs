@@ -155,10 +155,10 @@ mod tests {
         std::fs::write(data.path().join(store_marker::MARK), "").unwrap();
         for (peers, may) in [(&["192.0.2.1:1"][..], true), (&["192.0.2.1:1", "192.0.2.2:1"], false)]
         {
-            let mut place = AddressState::load(data.path());
+            let mut place = AddressState::edit(data.path());
             let store = serde_json::json!({"cluster-id": 1, "revision": 1, "peers": peers});
             place.store = serde_json::from_value(store).unwrap();
-            place.save(data.path()).unwrap();
+            place.save().unwrap();
             assert_eq!(check(data.path(), Purpose::Init).is_ok(), may);
             assert!(check(data.path(), Purpose::Up).is_err());
         }

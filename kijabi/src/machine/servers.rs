@@ -91,12 +91,13 @@ impl Servers {
     /// Replaces the list. A worker remembers those that leave it; a control plane machine has the
     /// store's members for that.
     pub(crate) fn replace(&self, listed: &[SocketAddr]) -> anyhow::Result<()> {
+        // Held to the end, because the list has several writers too.
+        let mut state = AddressState::edit(&self.data);
         if self.own.is_none() {
-            let mut state = AddressState::load(&self.data);
             state.unlisted_servers.splice(..0, self.known(&[]));
             state.unlisted_servers.retain(|server| !listed.contains(server));
             state.unlisted_servers.truncate(UNLISTED_MAX);
-            state.save(&self.data)?;
+            state.save()?;
         }
         Ok(write_private(&self.data.join(FILE), &serde_json::to_vec(listed)?)?)
     }
@@ -104,9 +105,9 @@ impl Servers {
     /// Makes this the only known server from the next start on.
     pub(crate) fn forget_all_but(&self, server: SocketAddr) -> anyhow::Result<()> {
         self.replace(&[server])?;
-        let mut state = AddressState::load(&self.data);
+        let mut state = AddressState::edit(&self.data);
         state.unlisted_servers.clear();
-        state.save(&self.data)
+        state.save()
     }
 
     /// The local server first, then the others in hash order, so that workers spread over them.
@@ -171,5 +172,24 @@ mod tests {
         });
         let firsts: std::collections::BTreeSet<_> = firsts.collect();
         assert_eq!(firsts.len(), 3);
+    }
+
+    #[test]
+    fn lists_that_are_replaced_at_once_are_all_saved() {
+        let folder = tempfile::tempdir().unwrap();
+        let servers = &Servers::new(folder.path(), None, "w");
+        let start = &std::sync::Barrier::new(8);
+        std::thread::scope(|scope| {
+            for last in 0..8 {
+                scope.spawn(move || {
+                    start.wait();
+                    servers.replace(&[at(last)]).unwrap();
+                });
+            }
+        });
+        let mut all = AddressState::load(folder.path()).unlisted_servers;
+        all.extend(servers.known(&[]));
+        all.sort_unstable();
+        assert_eq!(all, (0..8).map(at).collect::<Vec<_>>());
     }
 }

@@ -74,14 +74,14 @@ impl Side<'_> {
         absent.retain(|it| *it != used && masters.contains_key(&it.ip()));
         let newest = join_all(absent.iter().map(|it| self.revision(*it))).await.into_iter().max();
         // Asked last: a store counts as a copy only if this one has worked after its start.
-        let (own, mut state) = (self.revision(used).await?, AddressState::load(self.data));
+        let (own, mut state) = (self.revision(used).await?, AddressState::edit(self.data));
         let has_gone_back = is_older(own, state.revision);
         if has_gone_back {
             state.revision = own;
         }
         raise(&mut state, own);
         state.copy = newest.flatten().filter(|it| is_older(own, *it)).or(state.copy);
-        if let Err(error) = state.save(self.data) {
+        if let Err(error) = state.save() {
             tracing::debug!("cannot record the cluster's revision: {error:#}");
         }
         Some(has_gone_back)

@@ -55,9 +55,9 @@ fn with_remedy(why: &str) -> anyhow::Error {
 
 /// Forgets the store and its peers, before a recovery replaces it.
 pub(crate) fn forget(data: &Path) -> anyhow::Result<()> {
-    let mut state = AddressState::load(data);
+    let mut state = AddressState::edit(data);
     state.store = None;
-    state.save(data)?;
+    state.save()?;
     match std::fs::remove_file(data.join(FILE)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed.with_context(|| format!("cannot remove the file {FILE}")),
@@ -150,14 +150,14 @@ async fn check_peers(data: &Path, settings: &Settings, may_yield: bool) -> anyho
             check_clone(data, at, own.id).await?;
         }
     }
-    let mut state = AddressState::load(data);
+    let mut state = AddressState::edit(data);
     if let Some(store) = &mut state.store {
         store.other_side = other_side;
         if has_quorum && present < store.peers.len() {
             store.quorum_ms = now;
         }
     }
-    if let Err(error) = state.save(data) {
+    if let Err(error) = state.save() {
         tracing::debug!("cannot record the state of the store: {error:#}");
     }
     Ok(has_quorum)
@@ -196,11 +196,11 @@ pub(super) async fn remember(data: &Path) -> anyhow::Result<()> {
     let store = StoreClient::connect(&Access::of_machine(data)).await?;
     let own = store.status().await?.header.unwrap_or_default();
     let peers = store.members(false).await?.iter().filter_map(peer_port::address_of).collect();
-    let mut state = AddressState::load(data);
+    let mut state = AddressState::edit(data);
     let same = state.store.take().filter(|known| known.cluster_id == own.cluster_id);
     let (revision, quorum_ms, other_side) =
         same.map_or((own.revision, 0, Vec::new()), |it| (it.revision, it.quorum_ms, it.other_side));
     state.store =
         Some(KnownStore { cluster_id: own.cluster_id, revision, peers, quorum_ms, other_side });
-    state.save(data)
+    state.save()
 }

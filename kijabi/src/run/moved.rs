@@ -49,10 +49,12 @@ pub(super) async fn update_peer_url(data: &Path, settings: &Settings) -> Infalli
         let noted = async {
             let store = StoreClient::connect(&own).await?;
             let id = store.member_id().await?;
-            let mut state = AddressState::load(data);
-            state.member = Some(id);
-            state.save(data)?;
-            update_member(data, &store, &state, settings).await
+            {
+                let mut state = AddressState::edit(data);
+                state.member = Some(id);
+                state.save()?;
+            }
+            update_member(data, &store, &AddressState::load(data), settings).await
         };
         let state = AddressState::load(data);
         let others = other_endpoints(data, settings).into_iter();

@@ -42,10 +42,10 @@ pub(super) async fn follow(data: PathBuf, client: Client) {
         };
         now = listed.iter().flat_map(addresses).take(ADDRESSES_MAX).collect();
         let revision = listed.metadata.resource_version.and_then(|it| it.parse().ok());
-        let mut state = AddressState::load(&data);
+        let mut state = AddressState::edit(&data);
         side::raise(&mut state, revision.unwrap_or_default());
         update(&mut state, now.clone(), revision.unwrap_or(i64::MAX));
-        if let Err(error) = state.save(&data) {
+        if let Err(error) = state.save() {
             tracing::warn!("cannot record the control plane's addresses: {error:#}");
         }
     }
