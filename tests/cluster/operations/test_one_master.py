@@ -118,9 +118,14 @@ def test_a_backup_from_before_the_rotations_is_restored_in_place(lab):
 
 
 def test_the_only_master_takes_its_worker_to_a_new_address(lab):
+    def worker_has_followed():
+        known = (lab.data(WORKER) / "api-servers.json").read_text()
+        assert known == '["192.168.1.20:6443"]', lab.log(WORKER)[-3000:]
+        return True
+
     lab.move(FIRST, "192.168.1.20")
     eventually(lambda: lab.admin().server == "https://192.168.1.20:6443")
-    eventually(lambda: (lab.data(WORKER) / "api-servers.json").read_text() == '["192.168.1.20:6443"]')
+    eventually(worker_has_followed)
     assert "https://192.168.1.20:2380" in lab.healthy(FIRST)
     admin = lab.admin()
     eventually(lambda: cluster_info(admin)["server"] == admin.server)
