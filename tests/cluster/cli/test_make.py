@@ -215,7 +215,7 @@ def test_the_date_of_the_packages_does_not_reach_cargo(tmp_path):
 def test_flags_of_libtest_and_of_criterion_reach_only_their_own_targets():
     members = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["members"]
     crates = [crate for member in members for crate in ROOT.glob(member) if (crate / "src/lib.rs").exists()]
-    assert ROOT / "benches" in crates
+    assert ROOT / "benches/cluster" in crates
     for crate in crates:
         manifest = tomllib.loads((crate / "Cargo.toml").read_text())
         assert all(it.get("bench") is False for it in [manifest.get("lib", {}), *manifest.get("bin", [])]), (

@@ -308,6 +308,6 @@ def test_many_pods(hollow, sh, tab):
 def test_the_script_and_the_style_pass_the_linter():
     biome = CLIENTS / "npm-biome-2.6/node_modules/.bin/biome"
     rules = ["--error-on-warnings", "--skip=style/noDescendingSpecificity"]
-    command = [biome, "lint", *rules, ROOT / "kijabi/inspect/assets"]
+    command = [biome, "lint", *rules, ROOT / "controlplane/inspect/assets"]
     done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     assert done.returncode == 0 and "Checked " in done.stdout, done.stdout

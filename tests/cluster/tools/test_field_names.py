@@ -23,7 +23,7 @@ OTHER_NAMES = (
 def test_the_fields_that_the_code_looks_up_are_in_the_schema():
     known = {item.rpartition(".")[2] for item in read_table(TABLE.read_text())} | set(OTHER_NAMES.split())
     found = set()
-    for file in [*ROOT.glob("controlplane/*/src/**/*.rs"), *ROOT.glob("kijabi/inspect/src/**/*.rs")]:
+    for file in ROOT.glob("controlplane/*/src/**/*.rs"):
         if not OTHER_FILES.search(path := str(file.relative_to(ROOT))):
             code = file.read_text().partition("#[cfg(test)]\nmod tests {")[0]
             found |= {(path, "".join(groups)) for groups in LOOKUP.findall(code)}

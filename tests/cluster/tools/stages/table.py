@@ -52,7 +52,7 @@ PARTS: dict[str, tuple[str, tuple[str, ...]]] = {
     "workloads": ("controllers dra storage workloads", WORKLOADS),
     "node": ("kubelet node", ("agent/node/",)),
     "network": ("addons network", ("agent/network/", "controlplane/ingress/", "controlplane/addons/")),
-    "history": ("history", ("controlplane/history/", "kijabi/inspect/")),
+    "history": ("history", ("controlplane/history/", "controlplane/inspect/")),
     "store": ("store", (*STORE, "docs/guides/store", "examples/store/")),
     "operations": (
         "cli life monitoring operations tools upgrade",
