@@ -11,7 +11,7 @@ if [ -n "${KIJABI_INSTRUMENT:-}" ]; then
     fast=(-Copt-level=1 -Clto=off -Cdebug-assertions -Cllvm-args=-sanitizer-coverage-trace-compares)
     case ${CARGO_CRATE_NAME:-} in
         kijabi_model | kijabi_cel | kijabi_disk) exec "$@" "${coverage[@]}" "${fast[@]}" ;;
-        kijabi_meta | kijabi_credentials | kijabi_apiserver | kijabi_server) exec "$@" "${coverage[@]}" ;;
+        kijabi_kinds | kijabi_credentials | kijabi_apiserver | kijabi_server) exec "$@" "${coverage[@]}" ;;
         fuzz) exec "$@" -Clink-arg=/usr/lib/llvm-19/lib/libFuzzer.a -Clink-arg=-lstdc++ -Clink-arg=-lc ;;
         *) exec "$@" ;;
     esac

@@ -103,11 +103,11 @@ fn crates_use_only_what_they_may() {
         ("common/base", vec!["kijabi-"]),
         ("store/client", vec!["kijabi-server", "kijabi-disk", "kijabi-machine"]),
         ("controlplane/model", vec!["kijabi-"]),
-        ("controlplane/cel", vec!["kijabi-meta", "kijabi-common"]),
+        ("controlplane/cel", vec!["kijabi-kinds", "kijabi-common"]),
         ("proto", vec!["kijabi-"]),
-        ("store/machine", vec!["kijabi-disk", "kijabi-server", "kijabi-meta", "kijabi-apiserver"]),
-        ("store/disk", vec!["kijabi-server", "kijabi-meta", "kijabi-apiserver", "openraft"]),
-        ("store/server", vec!["kijabi-meta", "kijabi-apiserver", "kijabi-agent", "kube"]),
+        ("store/machine", vec!["kijabi-disk", "kijabi-server", "kijabi-kinds", "kijabi-apiserver"]),
+        ("store/disk", vec!["kijabi-server", "kijabi-kinds", "kijabi-apiserver", "openraft"]),
+        ("store/server", vec!["kijabi-kinds", "kijabi-apiserver", "kijabi-agent", "kube"]),
         ("common/credentials", vec!["kijabi-"]),
         (
             "controlplane/kinds",
@@ -125,18 +125,21 @@ fn crates_use_only_what_they_may() {
         ),
         (
             "controlplane/controllers",
-            vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto", "kijabi-meta"],
+            vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto", "kijabi-kinds"],
         ),
         (
             "controlplane/scheduler",
-            vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto", "kijabi-meta"],
+            vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto", "kijabi-kinds"],
         ),
         (
             "controlplane/ingress",
-            vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto", "kijabi-meta"],
+            vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto", "kijabi-kinds"],
         ),
-        ("agent/network", vec!["kijabi-agent", "kijabi-apiserver", "kijabi-server", "kijabi-meta"]),
-        ("agent/node", vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto", "kijabi-meta"]),
+        (
+            "agent/network",
+            vec!["kijabi-agent", "kijabi-apiserver", "kijabi-server", "kijabi-kinds"],
+        ),
+        ("agent/node", vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto", "kijabi-kinds"]),
     ];
     for (folder, banned) in may_not {
         // Durations are below everything.

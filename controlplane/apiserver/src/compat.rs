@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use http::{HeaderMap, StatusCode};
 use kijabi_common::tasks::Shutdown;
-use kijabi_meta::kind::Kind;
-use kijabi_meta::version::Level;
+use kijabi_kinds::kind::Kind;
+use kijabi_kinds::version::Level;
 use serde_json::Value;
 
 use crate::backend::cache::Entry;

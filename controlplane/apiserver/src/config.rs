@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kijabi_common::ip::{self, Dual, Family, IpNet, OfFamily as _};
-use kijabi_meta::kind::Kind;
+use kijabi_kinds::kind::Kind;
 
 use crate::backend::storage::{StoreOverride, StoreTls};
 use crate::history::HistoryConfig;

@@ -5,10 +5,10 @@
 #![allow(clippy::unwrap_used)]
 
 use jiff::Timestamp;
-use kijabi_meta::catalogue::KINDS;
-use kijabi_meta::codec::normalized;
-use kijabi_meta::kind::Kind;
-use kijabi_meta::schema;
+use kijabi_kinds::catalogue::KINDS;
+use kijabi_kinds::codec::normalized;
+use kijabi_kinds::kind::Kind;
+use kijabi_kinds::schema;
 use serde_json::{Value, json};
 
 fn recorded() -> Vec<Value> {

@@ -235,7 +235,7 @@ pub(crate) struct Up {
     /// The API level, such as 1.36; that of the data if not given. A higher one raises the data's for
     /// good: earlier releases must not use it afterwards.
     #[arg(long, value_name = "VERSION", value_parser = kube::level)]
-    pub(crate) emulated_version: Option<kijabi_meta::version::Level>,
+    pub(crate) emulated_version: Option<kijabi_kinds::version::Level>,
     /// This node's name; the host name if not given.
     #[arg(long)]
     pub(crate) node_name: Option<String>,

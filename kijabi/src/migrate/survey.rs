@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::ensure;
-use kijabi_meta::catalogue::KINDS;
+use kijabi_kinds::catalogue::KINDS;
 
 pub(super) const ROOT: &str = "/registry/";
 pub(super) const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions/";

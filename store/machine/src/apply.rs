@@ -6,13 +6,13 @@
 
 use std::sync::Arc;
 
-use kijabi_base::{check, holds};
 use kijabi_proto::command::auth_change::Change;
 use kijabi_proto::command::command::Request;
 use kijabi_proto::command::{AuthChange, Batch, Command, LeaseRenewMany, LeaseRevokeMany};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::AlarmType;
 use kijabi_proto::standby::Role;
+use kijabi_store_base::{check, holds};
 
 use crate::access::{Access, Exclusive};
 use crate::auth::Caller;

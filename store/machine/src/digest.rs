@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use kijabi_base::limits::DIGESTS_KEPT;
+use kijabi_store_base::limits::DIGESTS_KEPT;
 
 use crate::meta;
 use crate::state::{StateBatch, StateError, StateOp, StateReader, Table};

@@ -57,7 +57,7 @@ pub enum Error {
     NotPrimaryLessor,
     /// The response to a command would exceed [`ANSWER_BYTES_MAX`] of values.
     ///
-    /// [`ANSWER_BYTES_MAX`]: kijabi_base::limits::ANSWER_BYTES_MAX
+    /// [`ANSWER_BYTES_MAX`]: kijabi_store_base::limits::ANSWER_BYTES_MAX
     #[error("answer is too large")]
     AnswerTooLarge,
     /// An authentication or authorization error.

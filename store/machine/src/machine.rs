@@ -32,7 +32,7 @@ pub struct Settings {
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { lease_ttl_seconds_min: kijabi_base::limits::LEASE_TTL_SECONDS_MIN }
+        Self { lease_ttl_seconds_min: kijabi_store_base::limits::LEASE_TTL_SECONDS_MIN }
     }
 }
 

@@ -22,8 +22,8 @@ mod watch;
 
 use std::ffi::OsString;
 
-use kijabi_base::tasks::Shutdown;
 use kijabi_server::Config;
+use kijabi_store_base::tasks::Shutdown;
 
 pub use flags::Stop;
 

@@ -22,7 +22,7 @@ pub(crate) const WATCH_QUEUE_BYTES_MAX: usize = 8 << 20;
 /// Size at which a watch response is fragmented, if the watch allows it: etcd's maximum request
 /// size plus the gRPC overhead.
 pub(crate) const WATCH_FRAGMENT_BYTES: usize =
-    kijabi_base::limits::REQUEST_BYTES_MAX + kijabi_base::limits::GRPC_OVERHEAD_BYTES;
+    kijabi_store_base::limits::REQUEST_BYTES_MAX + kijabi_store_base::limits::GRPC_OVERHEAD_BYTES;
 /// Delay before resuming watches after their upstream stream broke.
 pub(crate) const WATCH_RESUME_DELAY: Duration = Duration::from_millis(100);
 /// Maximum size of a client request; gRPC's default.

@@ -6,12 +6,12 @@
 use std::collections::VecDeque;
 
 use futures::{FutureExt as _, StreamExt as _, stream};
-use kijabi_base::limits::BATCH_BYTES_MAX;
 use kijabi_proto::WATCH_OF_STANDBY;
 use kijabi_proto::etcdserverpb::watch_client::WatchClient;
 use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
 use kijabi_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use kijabi_proto::mvccpb::Event;
+use kijabi_store_base::limits::BATCH_BYTES_MAX;
 use prost::Message as _;
 use tokio::sync::oneshot;
 use tonic::{Code, Status, Streaming};

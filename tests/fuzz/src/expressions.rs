@@ -4,9 +4,9 @@ use std::str::from_utf8;
 use std::sync::LazyLock;
 
 use jiff::Timestamp;
-use kijabi_meta::catalogue;
-use kijabi_meta::cel::{self, Environment, Meter, Program, Shape};
-use kijabi_meta::custom::definition;
+use kijabi_kinds::catalogue;
+use kijabi_kinds::cel::{self, Environment, Meter, Program, Shape};
+use kijabi_kinds::custom::definition;
 use kijabi_model::codec::special::{self, Precision};
 use kijabi_model::quantity::Quantity;
 use kijabi_model::selector::{FieldSelector, LabelSelector};

@@ -3,8 +3,8 @@
 use std::sync::LazyLock;
 
 use jiff::Timestamp;
-use kijabi_meta::catalogue;
-use kijabi_meta::kind::Kind;
+use kijabi_kinds::catalogue;
+use kijabi_kinds::kind::Kind;
 use kijabi_model::codec::{self, Expected, Media, yaml_write};
 use kijabi_model::managed::{self, Rules, Write};
 use kijabi_model::objectmeta;

@@ -20,7 +20,7 @@ use crate::{log, operations, standby, verdict};
 /// Runs in the current directory, prints the verdict and exits.
 pub fn run(seed: u64, mut schedule: Scenario, shown: Option<Targets>) -> ! {
     log::init(shown);
-    kijabi_base::invariant::enable_audits();
+    kijabi_store_base::invariant::enable_audits();
     trap_space_calls();
     boot(seed, schedule.members);
     schedule.steps.insert(0, Action::Step(Step::Settle));

@@ -7,7 +7,7 @@
 use std::fmt::Write as _;
 
 use http::Method;
-use kijabi_meta::selector::FieldSelector;
+use kijabi_kinds::selector::FieldSelector;
 use percent_encoding::percent_decode_str;
 
 /// Longest namespace or object name in a path.

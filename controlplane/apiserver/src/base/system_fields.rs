@@ -5,10 +5,10 @@ use std::sync::{LazyLock, OnceLock};
 
 use jiff::Timestamp;
 use kijabi_common::{clock, rng};
-use kijabi_meta::catalogue::KINDS;
-use kijabi_meta::kind::Kind;
-use kijabi_meta::managed::{Rules, Write};
-use kijabi_meta::{codec, objectmeta};
+use kijabi_kinds::catalogue::KINDS;
+use kijabi_kinds::kind::Kind;
+use kijabi_kinds::managed::{Rules, Write};
+use kijabi_kinds::{codec, objectmeta};
 use serde_json::{Map, Value};
 
 /// The wall clock as Kubernetes writes it.

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use kijabi_common::backoff::Backoff;
 use kijabi_common::tasks::Shutdown;
-use kijabi_meta::custom::definition;
-use kijabi_meta::kind::Kind;
-use kijabi_meta::kinds::customresourcedefinition::status;
-use kijabi_meta::well_known::EMPTIED;
+use kijabi_kinds::custom::definition;
+use kijabi_kinds::kind::Kind;
+use kijabi_kinds::kinds::customresourcedefinition::status;
+use kijabi_kinds::well_known::EMPTIED;
 use parking_lot::Mutex;
 use serde_json::Value;
 

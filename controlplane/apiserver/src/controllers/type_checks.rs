@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kijabi_common::backoff::Backoff;
 use kijabi_common::tasks::Shutdown;
-use kijabi_meta::policy::type_warnings;
+use kijabi_kinds::policy::type_warnings;
 use serde_json::{Value, json};
 
 use crate::backend::cache::{Selection, Start, WatchCache, WatchItem};

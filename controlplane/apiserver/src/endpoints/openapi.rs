@@ -1,4 +1,4 @@
-//! Serves and caches `/openapi/v2` and `/openapi/v3`, which `kijabi_meta::openapi` generates.
+//! Serves and caches `/openapi/v2` and `/openapi/v3`, which `kijabi_kinds::openapi` generates.
 //!
 //! A v3 URL contains its document's hash, so the response is immutable. An outdated hash redirects
 //! to the current one.
@@ -14,8 +14,8 @@ use http::header::{
     LOCATION, VARY,
 };
 use kijabi_common::clock;
-use kijabi_meta::kind::KindRef;
-use kijabi_meta::openapi::{
+use kijabi_kinds::kind::KindRef;
+use kijabi_kinds::openapi::{
     Served, V2_PROTOBUF_ACCEPT, V2_PROTOBUF_TYPE, hash, v2_document, v2_protobuf, v3_document,
     v3_index,
 };

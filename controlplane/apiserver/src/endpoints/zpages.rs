@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use http::{HeaderMap, StatusCode, header};
 use kijabi_common::clock;
-use kijabi_meta::codec::yaml_write;
-use kijabi_meta::version::Level;
+use kijabi_kinds::codec::yaml_write;
+use kijabi_kinds::version::Level;
 use serde_json::{Value, json};
 
 use crate::base::exchange::{self, Response};

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use kijabi_history::{Author, Content, Error, ObjectId, State};
-use kijabi_meta::catalogue::Catalogue;
-use kijabi_meta::kind::Kind;
+use kijabi_kinds::catalogue::Catalogue;
+use kijabi_kinds::kind::Kind;
 use serde_json::Value;
 use tokio::runtime::Handle;
 

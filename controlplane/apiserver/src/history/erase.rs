@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use futures::future::try_join_all;
 use kijabi_history::{Error, History, Known, ObjectId, Operation};
-use kijabi_meta::catalogue::Catalogue;
+use kijabi_kinds::catalogue::Catalogue;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use kijabi_common::tasks;
 use kijabi_history::{Found, Gap, ObjectId, Operation, Position, Query};
-use kijabi_meta::catalogue::Catalogue;
+use kijabi_kinds::catalogue::Catalogue;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

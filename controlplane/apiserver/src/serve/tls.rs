@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kijabi_common::clock;
-use kijabi_meta::well_known::CREDENTIAL_ID;
+use kijabi_kinds::well_known::CREDENTIAL_ID;
 use kijabi_net::tls;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::CryptoProvider;

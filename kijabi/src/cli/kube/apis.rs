@@ -1,8 +1,8 @@
 //! `--runtime-config`: which of the built-in groups, versions and resources are served.
 
 use anyhow::{anyhow, ensure};
-use kijabi_meta::catalogue::KINDS;
-use kijabi_meta::kind::Kind;
+use kijabi_kinds::catalogue::KINDS;
+use kijabi_kinds::kind::Kind;
 
 use super::gates::pairs;
 use super::table::boolean;

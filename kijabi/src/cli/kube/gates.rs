@@ -1,8 +1,8 @@
 //! `--feature-gates`. A gate is accepted at the value that Kijabi implements, as `gates.txt` has it.
 
 use anyhow::{anyhow, bail};
-use kijabi_meta::gates;
-use kijabi_meta::version::Level;
+use kijabi_kinds::gates;
+use kijabi_kinds::version::Level;
 
 use super::table::boolean;
 

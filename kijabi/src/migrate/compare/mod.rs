@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::Context as _;
-use kijabi_meta::catalogue::KINDS;
+use kijabi_kinds::catalogue::KINDS;
 use kube::Client;
 use kube::api::ListParams;
 use serde_json::{Value, json};

@@ -8,8 +8,8 @@ use std::path::Path;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures::TryStreamExt as _;
-use kijabi_base::tasks;
 use kijabi_bucket::Folder;
+use kijabi_store_base::tasks;
 
 use super::database::Plan;
 use super::moment::{Progress, Target};

@@ -8,7 +8,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt as _;
 
-use kijabi_base::limits::{BBOLT_DEPTH_MAX, BBOLT_PAGE_BYTES_MAX};
+use kijabi_store_base::limits::{BBOLT_DEPTH_MAX, BBOLT_PAGE_BYTES_MAX};
 
 use super::BboltError;
 use super::page::{

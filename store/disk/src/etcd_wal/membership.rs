@@ -9,10 +9,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use kijabi_base::limits::ETCD_SNAPSHOT_FILE_BYTES_MAX;
 use kijabi_proto::etcdstorage::conf_change::Type as Change;
 use kijabi_proto::etcdstorage::entry::Type;
 use kijabi_proto::etcdstorage::{ConfChange, Entry, Metadata, Snapshot, SnapshotFile};
+use kijabi_store_base::limits::ETCD_SNAPSHOT_FILE_BYTES_MAX;
 use prost::Message as _;
 
 use super::record::{Record, RecordType};

@@ -8,8 +8,8 @@ use std::io::{self, BufReader, Read as _};
 use std::path::Path;
 
 use bytes::Bytes;
-use kijabi_base::limits::ETCD_LOG_RECORD_BYTES_MAX;
 use kijabi_proto::etcdstorage;
+use kijabi_store_base::limits::ETCD_LOG_RECORD_BYTES_MAX;
 use prost::Message as _;
 
 use super::EtcdWalError;

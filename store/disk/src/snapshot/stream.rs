@@ -12,8 +12,8 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use bytes::Bytes;
-use kijabi_base::limits::SNAPSHOT_CHUNK_BYTES;
 use kijabi_machine::state::{StateBatch, StateError, StateView, Table};
+use kijabi_store_base::limits::SNAPSHOT_CHUNK_BYTES;
 
 use crate::state::State;
 

@@ -207,10 +207,10 @@ fn record_at<'a>(
 
 #[cfg(test)]
 mod tests {
-    use kijabi_base::limits;
     use kijabi_machine::state::{MemoryState, StateBatch, StateReader as _, StateView};
     use kijabi_machine::{HistoryLimit, Row, read_history};
     use kijabi_proto::mvccpb::KeyValue;
+    use kijabi_store_base::limits;
     use proptest::prelude::*;
     use prost::Message as _;
 

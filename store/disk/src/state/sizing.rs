@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::LazyLock;
 
-use kijabi_base::limits::{STATE_BLOCK_CACHE_BYTES, STATE_WRITE_BUFFER_BYTES};
+use kijabi_store_base::limits::{STATE_BLOCK_CACHE_BYTES, STATE_WRITE_BUFFER_BYTES};
 
 const CACHE_BYTES_MAX: usize = 1 << 30;
 const BACKGROUND_JOBS_MAX: usize = 8;

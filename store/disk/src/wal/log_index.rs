@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kijabi_base::limits::LOG_CACHE_APPLIED_SHARE;
-use kijabi_base::{holds, invariant};
+use kijabi_store_base::limits::LOG_CACHE_APPLIED_SHARE;
+use kijabi_store_base::{holds, invariant};
 
 use super::error::WalError;
 use super::frame::{ENTRY_PREFIX_BYTES, frame_bytes};

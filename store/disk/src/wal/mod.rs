@@ -27,7 +27,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kijabi_base::limits;
+use kijabi_store_base::limits;
 use parking_lot::{Mutex, MutexGuard};
 
 pub use error::WalError;

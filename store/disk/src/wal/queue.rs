@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kijabi_base::limits;
+use kijabi_store_base::limits;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::frame::{self, ENTRY_PREFIX_BYTES, Record};

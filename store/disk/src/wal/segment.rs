@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use kijabi_base::limits;
+use kijabi_store_base::limits;
 
 use super::error::WalError;
 use super::frame::{self, Frame, Record};
@@ -66,7 +66,7 @@ pub(crate) fn create(
     let path = dir.join(file_name(sequence));
     let failed = |error| WalError::io(&path, error);
     let mut nonce = [0; 8];
-    kijabi_base::rng::fill(&mut nonce);
+    kijabi_store_base::rng::fill(&mut nonce);
     let nonce = u64::from_le_bytes(nonce);
     let salt = frame::salt(sequence, nonce);
     let mut bytes = Vec::new();

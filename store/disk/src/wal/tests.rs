@@ -207,7 +207,7 @@ fn one_large_append_is_written_in_bounded_pieces_and_acknowledged_once() {
     let vfs = SimVfs::default();
     let options = WalOptions { segment_bytes: 64 << 20, ..options() };
     let wal = Wal::open(Arc::new(vfs.clone()), Path::new(DIR), options.clone()).unwrap();
-    let data = "x".repeat(kijabi_base::limits::LOG_WRITE_BATCH_BYTES_MAX / 3);
+    let data = "x".repeat(kijabi_store_base::limits::LOG_WRITE_BATCH_BYTES_MAX / 3);
     let entries: Vec<_> = (0..7).map(|index| entry(1, index, &data)).collect();
     append(&wal, entries.clone()).unwrap();
     let largest = vfs.ops().into_iter().map(|op| match op {
@@ -215,7 +215,7 @@ fn one_large_append_is_written_in_bounded_pieces_and_acknowledged_once() {
         _ => 0,
     });
     let largest = largest.max().unwrap();
-    assert!(largest <= kijabi_base::limits::LOG_WRITE_BATCH_BYTES_MAX, "{largest}");
+    assert!(largest <= kijabi_store_base::limits::LOG_WRITE_BATCH_BYTES_MAX, "{largest}");
     assert_eq!(all(&wal), entries);
     wal.close();
     assert_eq!(all(&Wal::open(Arc::new(vfs), Path::new(DIR), options).unwrap()), entries);

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use kijabi_base::check;
+use kijabi_store_base::check;
 
 use super::Callback;
 use super::error::WalError;
@@ -201,7 +201,7 @@ impl Writer {
     }
 
     fn sync(&mut self, segment: &Segment) -> Result<(), WalError> {
-        let started = kijabi_base::clock::now();
+        let started = kijabi_store_base::clock::now();
         segment.file.sync_data().map_err(|error| WalError::io(&segment.path, error))?;
         (self.durable, self.last_synced) = (self.offset, self.last_written);
         let latency = started.elapsed();

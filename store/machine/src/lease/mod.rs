@@ -12,10 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use kijabi_base::limits::LEASE_TTL_SECONDS_MAX;
-use kijabi_base::{check, holds, invariant};
 use kijabi_proto::command::LeaseRecord;
 use kijabi_proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
+use kijabi_store_base::limits::LEASE_TTL_SECONDS_MAX;
+use kijabi_store_base::{check, holds, invariant};
 use prost::Message as _;
 
 use self::clock::{LeaseClock, UNSTAMPED_MS_MAX};

@@ -5,7 +5,7 @@
 
 use std::ops::ControlFlow;
 
-use kijabi_base::holds;
+use kijabi_store_base::holds;
 
 pub(crate) use super::key_index::Current;
 use super::key_index::{Compacted, KeyIndex, PackedRow};

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use kijabi_base::holds;
+use kijabi_store_base::holds;
 
 use super::row::{Hint, Row};
 use crate::state::is_large;

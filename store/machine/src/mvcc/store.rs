@@ -8,9 +8,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kijabi_base::limits::EVENT_PREVIOUS_BYTES_MAX;
-use kijabi_base::{holds, invariant};
 use kijabi_proto::mvccpb::KeyValue;
+use kijabi_store_base::limits::EVENT_PREVIOUS_BYTES_MAX;
+use kijabi_store_base::{holds, invariant};
 use prost::Message as _;
 
 use super::cache::RecordCache;

@@ -6,7 +6,7 @@
 
 use std::ops::ControlFlow;
 
-use kijabi_base::holds;
+use kijabi_store_base::holds;
 
 use super::key_index::{KeyIndex, PackedRow};
 use super::key_range::KeyRange;

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kijabi_base::check;
 use kijabi_proto::mvccpb::{Event, KeyValue, event::EventType};
+use kijabi_store_base::check;
 use prost::{Message as _, encoding};
 
 use super::history::delete_event;

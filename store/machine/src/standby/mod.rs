@@ -10,11 +10,11 @@ mod users;
 
 use std::sync::Arc;
 
-use kijabi_base::limits::LEASE_TTL_SECONDS_MAX;
 use kijabi_proto::command::{Batch, Command};
 use kijabi_proto::etcdserverpb::CompactionResponse;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{self as pb, Envelope, Record, Role};
+use kijabi_store_base::limits::LEASE_TTL_SECONDS_MAX;
 use prost::Message as _;
 
 pub use self::seed::rebuild;

@@ -4,9 +4,9 @@
 
 use std::collections::VecDeque;
 
-use kijabi_base::limits::TXN_DEPTH_MAX;
 use kijabi_proto::etcdserverpb::request_op::Request;
 use kijabi_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
+use kijabi_store_base::limits::TXN_DEPTH_MAX;
 
 use super::compare::evaluate_all;
 use crate::error::Error;

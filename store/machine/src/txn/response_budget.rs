@@ -6,9 +6,9 @@
 
 use std::collections::vec_deque;
 
-use kijabi_base::limits::{ANSWER_BYTES_MAX, ANSWER_ROWS_UNMEASURED};
 use kijabi_proto::etcdserverpb::request_op::Request;
 use kijabi_proto::etcdserverpb::{DeleteRangeRequest, TxnRequest};
+use kijabi_store_base::limits::{ANSWER_BYTES_MAX, ANSWER_ROWS_UNMEASURED};
 
 use super::path::branch;
 use crate::error::Error;

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use kijabi_base::limits::{ANSWER_BYTES_MAX, EVENT_PREVIOUS_BYTES_MAX};
 use kijabi_machine::state::{MemoryState, StateError, StateReader, StateView, Table, VisitPair};
 use kijabi_machine::{Applied, Error, Machine, Outcome, RevisionEvents, Settings};
 use kijabi_proto::command::command::Request;
 use kijabi_proto::command::{Batch, Command, LeaseRevokeMany};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::request_op::Request as Op;
+use kijabi_store_base::limits::{ANSWER_BYTES_MAX, EVENT_PREVIOUS_BYTES_MAX};
 
 /// A backend that counts the bytes read from it.
 #[derive(Default)]

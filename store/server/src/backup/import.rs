@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kijabi_base::limits::IMPORT_BATCH_BYTES;
 use kijabi_disk::bbolt::VisitPair;
 use kijabi_disk::etcd_wal::{EtcdWal, Membership, Summary};
 use kijabi_disk::state::State;
 use kijabi_machine::exchange::{Bucket, ExchangeError, Taking, row_crc};
 use kijabi_machine::state::{StateBatch, StateOp};
+use kijabi_store_base::limits::IMPORT_BATCH_BYTES;
 use rustix::fs::{FlockOperation, flock};
 
 use super::etcd_data::DatabaseSummary;

@@ -1,5 +1,5 @@
 //! The server's size limits and backpressure thresholds. Those shared with other store crates are
-//! in `kijabi_base::limits`.
+//! in `kijabi_store_base::limits`.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub(crate) const LOCK_WAITERS_MAX: usize = 10_000;
 /// Largest peer message: an AppendEntries request or a forwarded batch. A single command may fill a
 /// WAL frame, and is then sent alone.
 pub(crate) const PEER_MESSAGE_BYTES_MAX: usize =
-    kijabi_base::limits::LOG_FRAME_BYTES_MAX + REPLICATION_MESSAGE_BYTES + (1 << 20);
+    kijabi_store_base::limits::LOG_FRAME_BYTES_MAX + REPLICATION_MESSAGE_BYTES + (1 << 20);
 /// Target size of an AppendEntries request.
 pub(crate) const REPLICATION_MESSAGE_BYTES: usize = 1 << 20;
 /// Unacknowledged AppendEntries requests to one follower.

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kijabi_base::clock;
+use kijabi_store_base::clock;
 
 use super::check::ClusterState;
 use super::{ChangeResult, Cluster, POLL_INTERVAL};

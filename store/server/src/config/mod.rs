@@ -23,7 +23,7 @@ mod values;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kijabi_base::limits;
+use kijabi_store_base::limits;
 
 pub use flags::{Parsed, UsageError, parse, parse_with_options};
 pub use gates::FeatureGates;
@@ -155,7 +155,7 @@ impl Default for Config {
             name: DEFAULT_NAME.into(),
             data_dir: PathBuf::from("default.etcd"),
             wal_dir: None,
-            wal_file_bytes: kijabi_base::limits::LOG_SEGMENT_BYTES,
+            wal_file_bytes: kijabi_store_base::limits::LOG_SEGMENT_BYTES,
             listen_client_urls: vec![DEFAULT_CLIENT_URL.into()],
             listen_client_http_urls: Vec::new(),
             advertise_client_urls: Vec::new(),

@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use kijabi_base::limits;
+use kijabi_store_base::limits;
 
 use super::settings::{Notice, Rotation, TlsFiles, TlsVersion};
 use super::table::{self, Draft, RENAMED};

@@ -15,11 +15,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
-use kijabi_base::holds;
-use kijabi_base::limits::{
+use kijabi_machine::{KeyRange, RevisionEvents};
+use kijabi_store_base::holds;
+use kijabi_store_base::limits::{
     EVENT_RING_DELIVERED_BYTES, WATCH_FAN_OUT_INLINE_MAX, WATCH_HISTORY_READS_MAX,
 };
-use kijabi_machine::{KeyRange, RevisionEvents};
 use parking_lot::RwLockWriteGuard;
 use tokio::sync::{Notify, Semaphore};
 
@@ -389,8 +389,8 @@ impl Drop for Registration {
 
 #[cfg(test)]
 mod tests {
-    use kijabi_base::limits::EVENT_RING_REVISIONS_MAX;
     use kijabi_proto::mvccpb::{Event, KeyValue};
+    use kijabi_store_base::limits::EVENT_RING_REVISIONS_MAX;
 
     use super::*;
 

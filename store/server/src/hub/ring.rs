@@ -3,9 +3,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use kijabi_base::limits::{EVENT_RING_BYTES_MAX, EVENT_RING_REVISIONS_MAX};
-use kijabi_base::{check, holds, invariant};
 use kijabi_machine::RevisionEvents;
+use kijabi_store_base::limits::{EVENT_RING_BYTES_MAX, EVENT_RING_REVISIONS_MAX};
+use kijabi_store_base::{check, holds, invariant};
 
 use super::encoded::EncodedRevision;
 

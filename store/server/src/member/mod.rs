@@ -19,10 +19,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_base::clock;
-use kijabi_base::tasks::{self, Shutdown};
 use kijabi_disk::fault::Kind;
 use kijabi_disk::lock::DataDir;
+use kijabi_store_base::clock;
+use kijabi_store_base::tasks::{self, Shutdown};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -176,7 +176,7 @@ impl Member {
         Troubles {
             is_damaged: health.as_ref().map_or(is_recovering, |it| it.damage().is_some()),
             is_stalled: health.is_some_and(|it| it.stall().is_some()),
-            invariant_violations: kijabi_base::invariant::violations(),
+            invariant_violations: kijabi_store_base::invariant::violations(),
         }
     }
 

@@ -7,8 +7,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use kijabi_base::holds;
 use kijabi_machine::{Error, Outcome};
+use kijabi_store_base::holds;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 

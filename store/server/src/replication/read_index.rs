@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_base::check;
-use kijabi_base::limits::READ_BARRIER_WAITERS_MAX;
+use kijabi_store_base::check;
+use kijabi_store_base::limits::READ_BARRIER_WAITERS_MAX;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::base::error::Error;

@@ -8,8 +8,6 @@
 use std::sync::Arc;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use kijabi_base::limits::WATCH_CATCH_UP_REVISIONS_MAX;
-use kijabi_base::tasks;
 use kijabi_machine::KeyRange;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -20,6 +18,8 @@ use kijabi_proto::etcdserverpb::request_op::Request as Op;
 use kijabi_proto::etcdserverpb::response_op::Response as OpResponse;
 use kijabi_proto::mvccpb::KeyValue;
 use kijabi_proto::mvccpb::event::EventType;
+use kijabi_store_base::limits::WATCH_CATCH_UP_REVISIONS_MAX;
+use kijabi_store_base::tasks;
 use tokio::sync::Semaphore;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Status};

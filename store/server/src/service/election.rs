@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kijabi_base::limits::WATCH_CATCH_UP_REVISIONS_MAX;
 use kijabi_machine::KeyRange;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::request_op::Request as Op;
@@ -15,6 +14,7 @@ use kijabi_proto::mvccpb::event::EventType;
 use kijabi_proto::mvccpb::{Event, KeyValue};
 use kijabi_proto::v3electionpb as election;
 use kijabi_proto::v3electionpb::election_server::Election;
+use kijabi_store_base::limits::WATCH_CATCH_UP_REVISIONS_MAX;
 use tonic::{Request, Response, Status};
 
 use super::concurrency::{

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use futures::stream::Empty;
-use kijabi_base::limits::GRPC_OVERHEAD_BYTES;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::watch_server::Watch;
 use kijabi_proto::{WATCH_LINGER_MS, WATCH_OF_STANDBY};
+use kijabi_store_base::limits::GRPC_OVERHEAD_BYTES;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kijabi_base::limits::STATE_LARGE_RECORD_BYTES;
 use kijabi_proto::command::command::Request;
 use kijabi_proto::command::{Batch, Command};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::mvccpb::event::EventType;
 use kijabi_proto::mvccpb::{Event, KeyValue};
+use kijabi_store_base::limits::STATE_LARGE_RECORD_BYTES;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 

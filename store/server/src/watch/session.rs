@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kijabi_base::limits::{WATCH_CATCH_UP_BYTES_MAX, WATCH_CATCH_UP_REVISIONS_MAX};
 use kijabi_machine::Caller;
 use kijabi_machine::state::StateError;
 use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
 use kijabi_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
+use kijabi_store_base::limits::{WATCH_CATCH_UP_BYTES_MAX, WATCH_CATCH_UP_REVISIONS_MAX};
 use tokio::task::JoinHandle;
 
 use super::catch_up::{self, HistoryQuery};
@@ -268,7 +268,7 @@ impl Session {
         filter: impl Fn(&Watcher) -> bool,
     ) {
         let Self { source, watchers, index, unsynced, outbox, stats, .. } = self;
-        let (mut delivered, started) = (0, kijabi_base::clock::now());
+        let (mut delivered, started) = (0, kijabi_store_base::clock::now());
         let mut deliver_to =
             |id: i64, watcher: &mut Watcher, revisions: &[Arc<EncodedRevision>]| {
                 let bytes_max = if watcher.fragment { source.fragment_bytes } else { usize::MAX };

@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
-use kijabi_base::check;
 use kijabi_machine::{KeyRange, RevisionEvents};
 use kijabi_proto::etcdserverpb::WatchCreateRequest;
 use kijabi_proto::etcdserverpb::watch_create_request::FilterType;
 use kijabi_proto::mvccpb::{Event, event::EventType};
+use kijabi_store_base::check;
 
 use crate::hub::encoded::{EncodedRevision, EventRef};
 

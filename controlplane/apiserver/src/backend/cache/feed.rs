@@ -11,7 +11,7 @@ use std::time::Duration;
 use kijabi_common::backoff::Backoff;
 use kijabi_common::clock;
 use kijabi_common::tasks::Shutdown;
-use kijabi_meta::kind::Kind;
+use kijabi_kinds::kind::Kind;
 
 use super::state::{Delta, State};
 use super::{Entry, Progress, WatchCache, watcher_index};

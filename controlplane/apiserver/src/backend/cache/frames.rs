@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kijabi_common::clock::Instant;
-use kijabi_meta::kind::KindRef;
+use kijabi_kinds::kind::KindRef;
 use parking_lot::Mutex;
 
 use super::{Event, EventKind};
@@ -114,7 +114,7 @@ impl FrameCache {
 
 #[cfg(test)]
 mod tests {
-    use kijabi_meta::catalogue;
+    use kijabi_kinds::catalogue;
 
     use super::*;
     use crate::backend::storage::Revision;

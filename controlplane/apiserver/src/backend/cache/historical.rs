@@ -82,7 +82,7 @@ fn page(
 
 #[cfg(test)]
 mod tests {
-    use kijabi_meta::selector::LabelSelector;
+    use kijabi_kinds::selector::LabelSelector;
 
     use super::super::state::Delta;
     use super::*;
@@ -92,7 +92,7 @@ mod tests {
 
     fn change(state: &mut State, place: &str, label: Option<usize>) {
         let revision = Revision(state.revision().0 + 1);
-        let kind = kijabi_meta::catalogue::lookup("", "v1", "configmaps").unwrap();
+        let kind = kijabi_kinds::catalogue::lookup("", "v1", "configmaps").unwrap();
         let entry = |label: usize| {
             let object = serde_json::json!({"metadata": {"labels": {"l": label.to_string()}}});
             Arc::new(Entry::new(kind, place, revision, &object))

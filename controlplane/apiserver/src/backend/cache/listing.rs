@@ -154,7 +154,7 @@ mod tests {
     struct Numbers(Vec<usize>);
 
     fn entry(number: usize) -> Arc<Entry> {
-        let kind = kijabi_meta::catalogue::lookup("", "v1", "configmaps").unwrap();
+        let kind = kijabi_kinds::catalogue::lookup("", "v1", "configmaps").unwrap();
         let object = json!({"metadata": {}, "data": {"a": "x".repeat(LIST_OWN_BYTES_MAX / 4)}});
         Arc::new(Entry::new(kind, &number.to_string(), Revision(1), &object))
     }

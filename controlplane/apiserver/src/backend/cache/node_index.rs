@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn a_pod_is_found_from_its_binding_to_its_deletion() {
-        let pods = kijabi_meta::catalogue::lookup("", "v1", "pods").unwrap();
+        let pods = kijabi_kinds::catalogue::lookup("", "v1", "pods").unwrap();
         let [pending, bound] = ["", "n1"]
             .map(|node| Entry::new(pods, "a/x", Revision(1), &json!({"spec": {"nodeName": node}})));
         let mut index = NodeIndex::default();

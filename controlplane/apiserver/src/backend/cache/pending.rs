@@ -88,7 +88,7 @@ impl PendingWrites {
 
 #[cfg(test)]
 mod tests {
-    use kijabi_meta::catalogue;
+    use kijabi_kinds::catalogue;
     use serde_json::json;
 
     use super::*;

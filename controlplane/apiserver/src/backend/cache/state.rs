@@ -283,14 +283,14 @@ fn within<'a, T>(
 
 #[cfg(test)]
 mod tests {
-    use kijabi_meta::selector::LabelSelector;
+    use kijabi_kinds::selector::LabelSelector;
 
     use super::*;
     use crate::base::limits::{CACHE_WINDOW_AGE_MAX, CACHE_WINDOW_EVENTS_MAX};
 
     fn entry(place: &str, revision: i64, label: &str) -> Arc<Entry> {
         let object = serde_json::json!({"metadata": {"labels": {"l": label}, "name": "x"}});
-        let kind = kijabi_meta::catalogue::lookup("", "v1", "configmaps").unwrap();
+        let kind = kijabi_kinds::catalogue::lookup("", "v1", "configmaps").unwrap();
         Arc::new(Entry::new(kind, place, Revision(revision), &object))
     }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use kijabi_common::tasks::{self, Shutdown};
-use kijabi_meta::catalogue;
+use kijabi_kinds::catalogue;
 
 use super::*;
 use crate::backend::storage::{Cas, Key};

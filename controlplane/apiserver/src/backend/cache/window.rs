@@ -172,7 +172,7 @@ impl Window {
 mod tests {
     use std::collections::BTreeMap;
 
-    use kijabi_meta::selector::LabelSelector;
+    use kijabi_kinds::selector::LabelSelector;
 
     use super::super::{Entry, EventKind};
     use super::*;
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn a_packed_window_yields_the_same_events_and_frees_replaced_states() {
-        let kind = kijabi_meta::catalogue::lookup("", "v1", "configmaps").unwrap();
+        let kind = kijabi_kinds::catalogue::lookup("", "v1", "configmaps").unwrap();
         let (mut whole, mut packed) = (Window::default(), Window::default());
         let (mut objects, mut made) = (BTreeMap::new(), Vec::new());
         for step in 0..400_i64 {

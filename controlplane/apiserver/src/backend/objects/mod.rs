@@ -6,11 +6,11 @@ pub(crate) mod fixture;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kijabi_meta::catalogue::Catalogue;
-use kijabi_meta::kind::Kind;
-use kijabi_meta::version::Level;
-use kijabi_meta::well_known::MIRROR;
-pub(crate) use kijabi_meta::well_known::SERVICE_LABEL as SERVICE_NAME;
+use kijabi_kinds::catalogue::Catalogue;
+use kijabi_kinds::kind::Kind;
+use kijabi_kinds::version::Level;
+use kijabi_kinds::well_known::MIRROR;
+pub(crate) use kijabi_kinds::well_known::SERVICE_LABEL as SERVICE_NAME;
 use serde_json::Value;
 
 use crate::base::status::ApiError;

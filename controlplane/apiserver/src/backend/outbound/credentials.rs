@@ -7,7 +7,7 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderValue;
-use kijabi_meta::codec::yaml;
+use kijabi_kinds::codec::yaml;
 use serde_json::Value;
 
 use super::trust::Trust;

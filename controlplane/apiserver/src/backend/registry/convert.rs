@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kijabi_meta::custom::conversion::Conversion;
-use kijabi_meta::kind::Kind;
+use kijabi_kinds::custom::conversion::Conversion;
+use kijabi_kinds::kind::Kind;
 use parking_lot::Mutex;
 use serde_json::Value;
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_meta::catalogue::{Catalogue, KINDS};
-use kijabi_meta::kind::{Kind, KindRef};
-use kijabi_meta::version::Level;
+use kijabi_kinds::catalogue::{Catalogue, KINDS};
+use kijabi_kinds::kind::{Kind, KindRef};
+use kijabi_kinds::version::Level;
 
 use super::{PROBE_PERIOD, Registry};
 use crate::backend::storage::StoreError;

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use kijabi_common::supervisor::Owner;
 use kijabi_common::tasks::Shutdown;
-use kijabi_meta::catalogue::{self, Catalogue, KINDS};
-use kijabi_meta::kind::{Kind, KindRef};
-use kijabi_meta::version::Level;
+use kijabi_kinds::catalogue::{self, Catalogue, KINDS};
+use kijabi_kinds::kind::{Kind, KindRef};
+use kijabi_kinds::version::Level;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kijabi_meta::catalogue::Catalogue;
-use kijabi_meta::kind::Kind;
-use kijabi_meta::version::Level;
+use kijabi_kinds::catalogue::Catalogue;
+use kijabi_kinds::kind::Kind;
+use kijabi_kinds::version::Level;
 use serde_json::Value;
 
 use super::Registry;

@@ -8,9 +8,9 @@ use std::io::Write as _;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-use kijabi_meta::codec::excerpt::Fields;
-use kijabi_meta::codec::fold::Fold;
-use kijabi_meta::codec::plain;
+use kijabi_kinds::codec::excerpt::Fields;
+use kijabi_kinds::codec::fold::Fold;
+use kijabi_kinds::codec::plain;
 use serde_json::Value;
 
 use super::Revision;
@@ -220,7 +220,7 @@ fn close(out: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
-    use kijabi_meta::objectmeta;
+    use kijabi_kinds::objectmeta;
     use serde_json::json;
 
     use super::*;

@@ -1,8 +1,8 @@
 //! The API level of the data in a store: the version of Kubernetes that all its API servers can read.
 
-use kijabi_meta::catalogue::KINDS;
-use kijabi_meta::kind::Kind;
-use kijabi_meta::version::{GIT_VERSION, Level};
+use kijabi_kinds::catalogue::KINDS;
+use kijabi_kinds::kind::Kind;
+use kijabi_kinds::version::{GIT_VERSION, Level};
 use serde_json::{Value, json};
 
 use super::{Cas, Client, Key, KeyRange, Record, Revision, StoreError, encode, key};

@@ -59,7 +59,7 @@ impl std::str::FromStr for StoreOverride {
         let malformed = "must be of the form group/resource#url;url, such as /events#http://a:2379";
         let (resource, servers) = text.split_once('#').ok_or(malformed)?;
         let wanted = resource.split_once('/').ok_or(malformed)?;
-        let kind = kijabi_meta::catalogue::KINDS
+        let kind = kijabi_kinds::catalogue::KINDS
             .iter()
             .find(|kind| (kind.group, kind.plural) == wanted && !kind.storage_prefix.is_empty())
             .ok_or_else(|| format!("{resource} is not a stored, built-in resource"))?;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kijabi_meta::catalogue;
+use kijabi_kinds::catalogue;
 
 use super::*;
 use crate::backend::objects::fixture::Fixture;

@@ -6,7 +6,7 @@
 use futures::future::try_join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kijabi_common::tasks;
-use kijabi_meta::catalogue;
+use kijabi_kinds::catalogue;
 use serde_json::Value;
 use tokio::task::{JoinError, JoinHandle};
 use tokio_util::task::AbortOnDropHandle;

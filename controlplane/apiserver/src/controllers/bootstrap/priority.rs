@@ -1,6 +1,6 @@
 //! Creates the system PriorityClasses. An existing one is left unchanged.
 
-use kijabi_meta::kinds::priorityclass::SYSTEM;
+use kijabi_kinds::kinds::priorityclass::SYSTEM;
 use serde_json::json;
 
 use crate::base::loopback::{Loopback, Refused};

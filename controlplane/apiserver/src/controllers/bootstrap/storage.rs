@@ -17,7 +17,7 @@ pub(super) async fn ensure(client: &Loopback) -> Result<(), Refused> {
     let all = client.get(CLASSES).await?.unwrap_or_default();
     let mut all = all["items"].as_array().into_iter().flatten();
     // The newest default wins, so this one would displace an existing one.
-    let is_default = !all.any(kijabi_meta::kinds::storageclass::is_default);
+    let is_default = !all.any(kijabi_kinds::kinds::storageclass::is_default);
     let class = json!({
         "metadata": {
             "name": NAME,

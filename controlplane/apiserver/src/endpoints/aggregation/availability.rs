@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail};
 use futures::future::join_all;
 use http_body_util::{BodyExt as _, Limited};
-use kijabi_meta::kinds::apiservice;
+use kijabi_kinds::kinds::apiservice;
 use serde_json::{Value, json};
 
 use super::{Aggregation, GROUP, PATH, PLURAL, Remote, own_request};

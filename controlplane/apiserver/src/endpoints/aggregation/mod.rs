@@ -15,7 +15,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::uri::InvalidUri;
 use http::{Method, Request, StatusCode};
 use kijabi_common::tasks::Shutdown;
-use kijabi_meta::kinds::apiservice;
+use kijabi_kinds::kinds::apiservice;
 use parking_lot::RwLock;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::{StreamExt as _, stream};
-use kijabi_meta::catalogue::Catalogue;
+use kijabi_kinds::catalogue::Catalogue;
 use serde_json::{Value, json};
 
 use super::{Aggregation, GROUP, PATH, PLURAL, Published, authentication};

@@ -17,7 +17,7 @@ use http::{Method, Request, StatusCode};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use kijabi_common::tasks;
-use kijabi_meta::kind::KindRef;
+use kijabi_kinds::kind::KindRef;
 use kijabi_net::shares::{Shares, Slot};
 use serde_json::Value;
 

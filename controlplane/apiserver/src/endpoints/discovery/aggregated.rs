@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use kijabi_meta::kind::{Kind, Subresource};
+use kijabi_kinds::kind::{Kind, Subresource};
 use serde_json::{Value, json};
 
 use super::{Apis, Form, json_array, plain, remote};

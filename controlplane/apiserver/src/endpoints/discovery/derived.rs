@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use kijabi_common::tasks;
-use kijabi_meta::catalogue::Catalogue;
+use kijabi_kinds::catalogue::Catalogue;
 use tokio::sync::Mutex;
 
 use super::RemoteVersion;

@@ -111,7 +111,7 @@ fn json_array(items: impl Iterator<Item = Value>) -> String {
 
 /// A quoted upper-case SHA-512, the form upstream's ETags have.
 fn etag_of(bytes: &[u8]) -> HeaderValue {
-    HeaderValue::from_str(&format!("\"{}\"", kijabi_meta::openapi::hash(bytes)))
+    HeaderValue::from_str(&format!("\"{}\"", kijabi_kinds::openapi::hash(bytes)))
         .expect("hexadecimal digits are plain ASCII")
 }
 

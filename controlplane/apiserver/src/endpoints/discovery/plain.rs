@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kijabi_meta::catalogue::Catalogue;
-use kijabi_meta::kind::{Kind, Subresource};
+use kijabi_kinds::catalogue::Catalogue;
+use kijabi_kinds::kind::{Kind, Subresource};
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 

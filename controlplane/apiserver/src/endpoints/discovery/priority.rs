@@ -1,7 +1,7 @@
 //! Kubernetes' priorities of the local groups and versions. Aggregated ones get theirs from an
 //! APIService.
 
-use kijabi_meta::kind::Kind;
+use kijabi_kinds::kind::Kind;
 
 /// The priority of groups that custom resources make.
 const CUSTOM: (i64, i64) = (1_000, 100);

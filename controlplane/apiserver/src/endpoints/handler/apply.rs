@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use http::StatusCode;
-use kijabi_meta::managed::{self, ApplyError};
-use kijabi_meta::{codec, objectmeta};
+use kijabi_kinds::managed::{self, ApplyError};
+use kijabi_kinds::{codec, objectmeta};
 use serde_json::Value;
 
 use super::change::GuaranteedUpdate;

@@ -2,8 +2,8 @@
 //! it names the same node.
 
 use http::StatusCode;
-use kijabi_meta::codec::Expected;
-use kijabi_meta::objectmeta;
+use kijabi_kinds::codec::Expected;
+use kijabi_kinds::objectmeta;
 use serde_json::{Value, json};
 
 use super::change::{GuaranteedUpdate, Rules};

@@ -3,7 +3,7 @@
 //! The budget is decremented before the pod is deleted, so two evictions never share one
 //! disruption.
 
-use kijabi_meta::selector::LabelSelector;
+use kijabi_kinds::selector::LabelSelector;
 use serde_json::{Value, json};
 
 use super::change::{GuaranteedUpdate, Rules};

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use kijabi_meta::kind::Kind;
-use kijabi_meta::selector::FieldSelector;
+use kijabi_kinds::kind::Kind;
+use kijabi_kinds::selector::FieldSelector;
 use serde_json::Value;
 
 use crate::backend::cache::{Entry, EventKind, WatchedEvent};

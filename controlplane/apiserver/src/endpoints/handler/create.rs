@@ -3,8 +3,8 @@
 
 use http::StatusCode;
 use kijabi_common::rng;
-use kijabi_meta::codec::plain;
-use kijabi_meta::objectmeta;
+use kijabi_kinds::codec::plain;
+use kijabi_kinds::objectmeta;
 use serde_json::Value;
 
 use super::change::{self, Stored};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use kijabi_meta::kind::Kind;
+use kijabi_kinds::kind::Kind;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -182,7 +182,7 @@ fn read_token(text: &str) -> Result<Token, ApiError> {
         .decode(text.trim_end_matches('='))
         .map_err(|error| bad(format!("continue key is not valid: {error}")))?;
     // The text of the error is Go's, which the codec has.
-    if let Err(why) = kijabi_meta::codec::json::parse(&bytes) {
+    if let Err(why) = kijabi_kinds::codec::json::parse(&bytes) {
         return Err(bad(format!("continue key is not valid: {why}")));
     }
     let token: Token = serde_json::from_slice(&bytes)

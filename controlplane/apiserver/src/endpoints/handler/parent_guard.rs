@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kijabi_meta::kind::Kind;
+use kijabi_kinds::kind::Kind;
 use parking_lot::Mutex;
 
 use super::write::PreparedWrite;

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures::future::BoxFuture;
 use kijabi_history::{Error, History, ObjectId, Past};
-use kijabi_meta::kind::KindRef;
+use kijabi_kinds::kind::KindRef;
 
 use super::list::Page;
 use crate::backend::cache::{Collector, Entry, Selection, Source};

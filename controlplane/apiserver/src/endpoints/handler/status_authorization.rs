@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
-use kijabi_meta::field::FieldError;
-use kijabi_meta::{equality, gates};
+use kijabi_kinds::field::FieldError;
+use kijabi_kinds::{equality, gates};
 use serde_json::{Value, json};
 
 use super::{Call, Handlers, managed};

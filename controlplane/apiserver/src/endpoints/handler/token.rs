@@ -3,10 +3,10 @@
 
 use http::StatusCode;
 use jiff::Timestamp;
-use kijabi_meta::codec::{self, Expected};
-use kijabi_meta::field::FieldError;
-use kijabi_meta::managed::{Rules, Write, track_update};
-use kijabi_meta::schema;
+use kijabi_kinds::codec::{self, Expected};
+use kijabi_kinds::field::FieldError;
+use kijabi_kinds::managed::{Rules, Write, track_update};
+use kijabi_kinds::schema;
 use serde_json::{Value, json};
 
 use super::options::WriteOptions;

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use kijabi_meta::codec::fold::Fold;
-use kijabi_meta::objectmeta;
+use kijabi_kinds::codec::fold::Fold;
+use kijabi_kinds::objectmeta;
 use serde_json::Value;
 
 use super::patch::PatchType;

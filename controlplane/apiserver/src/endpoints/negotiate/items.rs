@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::vec::IntoIter;
 
-use kijabi_meta::kind::Kind;
+use kijabi_kinds::kind::Kind;
 use serde_json::Value;
 
 use crate::backend::cache::{Entry, Listing};

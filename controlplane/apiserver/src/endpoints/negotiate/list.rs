@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
 use http::StatusCode;
-use kijabi_meta::kind::KindRef;
+use kijabi_kinds::kind::KindRef;
 
 use super::{Format, Items, ListEncoder, ListMeta, Negotiated, Output};
 use crate::backend::storage::ManagedFields;
@@ -151,7 +151,7 @@ mod tests {
     use futures::TryStreamExt as _;
     use http_body::Body as _;
     use http_body_util::BodyExt as _;
-    use kijabi_meta::catalogue;
+    use kijabi_kinds::catalogue;
     use serde_json::{Value, json};
 
     use super::super::{IncludeObject, ListWriter, Shape, partial_metadata, table};

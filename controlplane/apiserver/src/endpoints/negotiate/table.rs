@@ -3,8 +3,8 @@
 
 use jiff::Timestamp;
 use kijabi_common::clock;
-use kijabi_meta::field::FieldError;
-use kijabi_meta::kind::Kind;
+use kijabi_kinds::field::FieldError;
+use kijabi_kinds::kind::Kind;
 use serde_json::{Value, json};
 
 use crate::base::status::ApiError;
@@ -71,7 +71,7 @@ fn columns(kind: &Kind) -> Value {
     if let Some(custom) = &kind.custom {
         return custom.column_definitions();
     }
-    let column = |column: &kijabi_meta::kind::Column| {
+    let column = |column: &kijabi_kinds::kind::Column| {
         json!({
             "name": column.name,
             "type": column.kind,

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kijabi_meta::equality;
+use kijabi_kinds::equality;
 use kijabi_pki::approval;
 use serde_json::Value;
 
@@ -297,7 +297,7 @@ fn changes_only_gc_fields(old: &Value, new: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use kijabi_meta::catalogue;
+    use kijabi_kinds::catalogue;
     use serde_json::json;
 
     use super::*;

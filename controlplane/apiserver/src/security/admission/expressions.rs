@@ -3,8 +3,8 @@
 //! CEL evaluation is synchronous, so authorization checks are recorded, resolved, and the
 //! expression is evaluated again.
 
-use kijabi_meta::cel::{self, Decision, Question};
-use kijabi_meta::kind::Kind;
+use kijabi_kinds::cel::{self, Decision, Question};
+use kijabi_kinds::kind::Kind;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 

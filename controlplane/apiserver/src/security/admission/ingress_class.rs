@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kijabi_meta::well_known::INGRESS_CLASS as OLD_CLASS;
+use kijabi_kinds::well_known::INGRESS_CLASS as OLD_CLASS;
 use parking_lot::RwLock;
 use serde_json::Value;
 
@@ -89,7 +89,7 @@ impl Plugin for DefaultIngressClass {
 mod tests {
     use super::*;
     use crate::base::user::User;
-    use kijabi_meta::catalogue::KINDS;
+    use kijabi_kinds::catalogue::KINDS;
     use serde_json::json;
 
     #[tokio::test]

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kijabi_common::{config_text, tasks};
-use kijabi_meta::codec::{self, yaml};
-use kijabi_meta::kind::Kind;
-use kijabi_meta::{catalogue, objectmeta};
+use kijabi_kinds::codec::{self, yaml};
+use kijabi_kinds::kind::Kind;
+use kijabi_kinds::{catalogue, objectmeta};
 use parking_lot::Mutex;
 use serde_json::Value;
 

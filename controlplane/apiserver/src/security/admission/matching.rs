@@ -6,8 +6,8 @@
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
-use kijabi_meta::kind::{Kind, KindRef};
-use kijabi_meta::selector::{LabelSelector, SelectorError};
+use kijabi_kinds::kind::{Kind, KindRef};
+use kijabi_kinds::selector::{LabelSelector, SelectorError};
 use serde_json::Value;
 
 use super::{Attributes, ObjectAt, Objects, Operation};
@@ -277,7 +277,7 @@ fn holds_floating_address(request: &Attributes<'_>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use kijabi_meta::catalogue;
+    use kijabi_kinds::catalogue;
     use serde_json::json;
 
     use super::*;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kijabi_meta::kinds::pod::{amount, whole_pod};
-use kijabi_meta::quantity::Quantity;
-use kijabi_meta::well_known::{RESIZES_INIT_CONTAINERS, RESIZES_POD_LEVEL};
+use kijabi_kinds::kinds::pod::{amount, whole_pod};
+use kijabi_kinds::quantity::Quantity;
+use kijabi_kinds::well_known::{RESIZES_INIT_CONTAINERS, RESIZES_POD_LEVEL};
 use serde_json::Value;
 
 use super::{Attributes, ObjectAt, Objects, Plugin};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kijabi_meta::kinds::persistentvolumeclaim::{class_of, names_class};
-use kijabi_meta::kinds::pod::amount;
-use kijabi_meta::kinds::storageclass::is_default;
+use kijabi_kinds::kinds::persistentvolumeclaim::{class_of, names_class};
+use kijabi_kinds::kinds::pod::amount;
+use kijabi_kinds::kinds::storageclass::is_default;
 use parking_lot::RwLock;
 use serde_json::{Value, json};
 
@@ -194,8 +194,8 @@ impl Plugin for Resize {
 
 #[cfg(test)]
 mod tests {
-    use kijabi_meta::catalogue::lookup;
-    use kijabi_meta::kind::Kind;
+    use kijabi_kinds::catalogue::lookup;
+    use kijabi_kinds::kind::Kind;
 
     use super::*;
     use crate::backend::objects::fixture::Fixture;

@@ -1,6 +1,6 @@
 //! The whole admission chain: defaults, denials and their messages.
 
-use kijabi_meta::catalogue;
+use kijabi_kinds::catalogue;
 use serde_json::json;
 
 use super::*;

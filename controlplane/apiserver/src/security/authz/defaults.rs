@@ -143,7 +143,7 @@ fn name(object: &Value) -> &str {
 mod tests {
     use std::collections::BTreeSet;
 
-    use kijabi_meta::catalogue;
+    use kijabi_kinds::catalogue;
 
     use super::*;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use kijabi_common::ip::{Family, OfFamily as _};
 use kijabi_common::tasks::{self, Shutdown};
-use kijabi_meta::version::Level;
+use kijabi_kinds::version::Level;
 use tokio::task::JoinHandle;
 
 use crate::backend::metrics::Metrics;
@@ -103,7 +103,7 @@ impl ApiServer {
     ) -> Result<Self, StartError> {
         let service_address = ranges.api_address();
         // The first write needs the schemas; another core reads them meanwhile.
-        drop(tasks::blocking(kijabi_meta::schema::types));
+        drop(tasks::blocking(kijabi_kinds::schema::types));
         let pki = Arc::new(Pki::ensure(
             &config.pki_dir,
             &pki_options(config, local_addr.port(), service_address),

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use kijabi_common::clock;
 use kijabi_common::tasks::Shutdown;
-use kijabi_meta::kinds::flowcontrol::defaults::{self, AUTOUPDATE, EXEMPT};
+use kijabi_kinds::kinds::flowcontrol::defaults::{self, AUTOUPDATE, EXEMPT};
 use serde_json::{Value, json};
 
 use super::{GROUP, LEVELS, SCHEMAS};

@@ -199,7 +199,7 @@ impl PathRule {
 #[cfg(test)]
 mod tests {
     use http::Method;
-    use kijabi_meta::kinds::flowcontrol::defaults;
+    use kijabi_kinds::kinds::flowcontrol::defaults;
 
     use super::*;
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
-use kijabi_meta::kinds::flowcontrol::defaults::{self, CATCH_ALL};
+use kijabi_kinds::kinds::flowcontrol::defaults::{self, CATCH_ALL};
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kijabi_meta::custom::definition::kinds;
-use kijabi_meta::kind::Kind;
+use kijabi_kinds::custom::definition::kinds;
+use kijabi_kinds::kind::Kind;
 use serde_json::Value;
 
 use super::Planner;

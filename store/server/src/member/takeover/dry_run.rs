@@ -3,8 +3,8 @@
 use std::fmt;
 
 use futures::future::join_all;
-use kijabi_base::limits::{ANSWER_BYTES_MAX, SNAPSHOT_DISK_RESERVE_BYTES, TXN_DEPTH_MAX};
 use kijabi_proto::etcdserverpb::AlarmType;
+use kijabi_store_base::limits::{ANSWER_BYTES_MAX, SNAPSHOT_DISK_RESERVE_BYTES, TXN_DEPTH_MAX};
 use tower::BoxError;
 
 use super::election::{ElectionView, PeerState, Step};

@@ -9,8 +9,8 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 
 use futures::Stream;
-use kijabi_base::{holds, tasks};
 use kijabi_disk::wal::{Wal, WalError, Writes};
+use kijabi_store_base::{holds, tasks};
 use openraft::OptionalSend;
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};

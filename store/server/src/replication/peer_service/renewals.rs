@@ -1,8 +1,8 @@
 //! The leader's side of the batched lease renewal RPC, and of questions about a lease.
 
 use futures::FutureExt as _;
-use kijabi_base::limits::LEASE_RENEW_BATCH_MAX;
 use kijabi_proto::etcdserverpb as etcd;
+use kijabi_store_base::limits::LEASE_RENEW_BATCH_MAX;
 use tonic::body::Body;
 use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;

@@ -5,7 +5,7 @@
 use bytes::{Buf as _, Bytes, BytesMut};
 use http::Response;
 use http_body_util::BodyExt as _;
-use kijabi_base::limits::{LARGE_RANGES_MAX, RANGE_WHOLE_BYTES_MAX};
+use kijabi_store_base::limits::{LARGE_RANGES_MAX, RANGE_WHOLE_BYTES_MAX};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 use tonic::body::Body;

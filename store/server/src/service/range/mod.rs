@@ -16,13 +16,13 @@ mod txn;
 
 use std::sync::Arc;
 
-use kijabi_base::limits::{
-    RANGE_INLINE_BYTES_MAX, RANGE_INLINE_ROWS_MAX, RANGE_MEMORY_BYTES_MAX, RANGE_WHOLE_BYTES_MAX,
-};
 use kijabi_machine::state::StateReader;
 use kijabi_machine::{Caller, Error as MachineError, Machine, RangePlan};
 use kijabi_proto::etcdserverpb::{
     RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, request_op,
+};
+use kijabi_store_base::limits::{
+    RANGE_INLINE_BYTES_MAX, RANGE_INLINE_ROWS_MAX, RANGE_MEMORY_BYTES_MAX, RANGE_WHOLE_BYTES_MAX,
 };
 use tonic::Response;
 use tonic::body::Body;

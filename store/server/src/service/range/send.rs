@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kijabi_base::clock;
-use kijabi_base::limits::{RANGE_PIECE_BYTES, RANGE_PIECES_READY_MAX};
+use kijabi_store_base::clock;
+use kijabi_store_base::limits::{RANGE_PIECE_BYTES, RANGE_PIECES_READY_MAX};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tonic::Status;
 use tonic::body::Body;

@@ -1,8 +1,8 @@
 //! Read-only transactions. Small ones run inline, without waiting for large reads.
 
-use kijabi_base::limits::{RANGE_INLINE_BYTES_MAX, RANGE_INLINE_ROWS_MAX};
 use kijabi_machine::{Caller, Error as MachineError, Machine};
 use kijabi_proto::etcdserverpb::{RequestOp, TxnRequest, TxnResponse, request_op};
+use kijabi_store_base::limits::{RANGE_INLINE_BYTES_MAX, RANGE_INLINE_ROWS_MAX};
 use tonic::Response;
 
 use super::{DeferredReads, PLAN_ATTEMPTS_MAX, RangeReader};

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeSet;
 
-use kijabi_base::limits::TXN_DEPTH_MAX;
 use kijabi_machine::KeyRange;
 use kijabi_proto::etcdserverpb::request_op::Request;
 use kijabi_proto::etcdserverpb::{RequestOp, TxnRequest};
+use kijabi_store_base::limits::TXN_DEPTH_MAX;
 
 use super::kv;
 use crate::base::status::EtcdError;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use kijabi_base::clock;
+use kijabi_store_base::clock;
 use parking_lot::Mutex;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::Layer;

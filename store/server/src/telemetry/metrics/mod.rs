@@ -29,8 +29,8 @@ use crate::telemetry::logging::lines;
 use crate::telemetry::metrics::watch_stats::WatchStats;
 use disk::DiskMetrics;
 use health::HealthMetrics;
-use kijabi_base::metrics::process::ProcessMetrics;
-use kijabi_base::metrics::register;
+use kijabi_store_base::metrics::process::ProcessMetrics;
+use kijabi_store_base::metrics::register;
 use lease::LeaseMetrics;
 use mvcc::MvccMetrics;
 use peers::PeerMetrics;
@@ -319,7 +319,7 @@ impl Metrics {
 
     /// Renders the Prometheus text format.
     pub(crate) fn render(&self) -> Vec<u8> {
-        self.invariant_violations.set(kijabi_base::invariant::violations() as i64);
+        self.invariant_violations.set(kijabi_store_base::invariant::violations() as i64);
         self.process.refresh();
         self.rpc.init_series();
         let mut text = Vec::new();

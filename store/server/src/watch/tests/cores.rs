@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::task::{Context, Wake, Waker};
 
-use kijabi_base::limits::WATCH_FAN_OUT_INLINE_MAX;
 use kijabi_interleave::{Job, exhaustive, together, wait_for};
 use kijabi_machine::{Caller, KeyRange, RevisionEvents};
 use kijabi_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use kijabi_proto::mvccpb::{Event, KeyValue};
+use kijabi_store_base::limits::WATCH_FAN_OUT_INLINE_MAX;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 

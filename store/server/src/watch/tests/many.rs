@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use kijabi_base::limits::WATCH_PREVIOUS_BYTES_MAX;
 use kijabi_machine::{Caller, KeyRange};
 use kijabi_proto::mvccpb::Event;
+use kijabi_store_base::limits::WATCH_PREVIOUS_BYTES_MAX;
 
 use super::*;
 

@@ -223,7 +223,7 @@ async fn an_installed_snapshot_leaves_no_gap_and_repeats_nothing() {
 async fn omitted_previous_values_are_read_from_history() {
     let mut fixture = Fixture::new();
     let value = "x".repeat(1 << 20);
-    let keys = 2 * (kijabi_base::limits::EVENT_PREVIOUS_BYTES_MAX >> 20);
+    let keys = 2 * (kijabi_store_base::limits::EVENT_PREVIOUS_BYTES_MAX >> 20);
     for number in 0..keys {
         fixture.put(&format!("k{number:02}"), &value);
     }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kijabi_common::tasks::Shutdown;
-use kijabi_meta::catalogue::KINDS;
+use kijabi_kinds::catalogue::KINDS;
 use parking_lot::RwLock;
 
 use self::cipher::Cipher;

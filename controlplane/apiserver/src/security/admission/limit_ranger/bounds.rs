@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use kijabi_meta::kinds::pod::whole_pod;
-use kijabi_meta::quantity::Quantity;
+use kijabi_kinds::kinds::pod::whole_pod;
+use kijabi_kinds::quantity::Quantity;
 use serde_json::Value;
 
 use super::view::{Amount, Bound, Item, Limits, Rule};

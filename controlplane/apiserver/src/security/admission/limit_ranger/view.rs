@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use kijabi_meta::kinds::pod::amount;
-use kijabi_meta::quantity::Quantity;
+use kijabi_kinds::kinds::pod::amount;
+use kijabi_kinds::quantity::Quantity;
 use parking_lot::RwLock;
 use serde_json::Value;
 

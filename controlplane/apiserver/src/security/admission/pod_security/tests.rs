@@ -1,6 +1,6 @@
 //! The messages and outcomes of the Baseline and Restricted levels.
 
-use kijabi_meta::catalogue;
+use kijabi_kinds::catalogue;
 use serde_json::json;
 
 use super::policy::Version;

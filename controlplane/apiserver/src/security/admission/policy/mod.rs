@@ -11,9 +11,9 @@ mod view;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use kijabi_meta::cel;
-use kijabi_meta::kind::KindRef;
-use kijabi_meta::policy::Subject;
+use kijabi_kinds::cel;
+use kijabi_kinds::kind::KindRef;
+use kijabi_kinds::policy::Subject;
 use serde_json::Value;
 
 use super::expressions::{request, resource};

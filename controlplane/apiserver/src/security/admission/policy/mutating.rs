@@ -1,11 +1,11 @@
 //! MutatingAdmissionPolicy: applies the policies in order, and reinvokes those that ask for it.
 
 use futures::future::BoxFuture;
-use kijabi_meta::kind::Kind;
-use kijabi_meta::managed::{Rules, merge_fields};
-use kijabi_meta::patch::PatchError;
-use kijabi_meta::policy::{MutatingPolicy, PolicyPatch};
-use kijabi_meta::{cel, codec};
+use kijabi_kinds::kind::Kind;
+use kijabi_kinds::managed::{Rules, merge_fields};
+use kijabi_kinds::patch::PatchError;
+use kijabi_kinds::policy::{MutatingPolicy, PolicyPatch};
+use kijabi_kinds::{cel, codec};
 use serde_json::Value;
 
 use super::{Activation, Invocation, Source};

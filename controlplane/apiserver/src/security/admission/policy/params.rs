@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kijabi_meta::field::FieldError;
-use kijabi_meta::kind::KindRef;
-use kijabi_meta::selector::LabelSelector;
+use kijabi_kinds::field::FieldError;
+use kijabi_kinds::kind::KindRef;
+use kijabi_kinds::selector::LabelSelector;
 use serde_json::{Value, json};
 
 use super::view::ParamKind;

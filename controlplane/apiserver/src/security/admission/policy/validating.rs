@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
-use kijabi_meta::policy::{Refusal, ValidatingPolicy, Verdict};
+use kijabi_kinds::policy::{Refusal, ValidatingPolicy, Verdict};
 use serde_json::{Value, json};
 
 use super::{Activation, Binding, Policy, Source};
@@ -123,7 +123,7 @@ impl Validating {
                 }
             };
             let activation = Activation::new(&question, &form, object, &namespace).await?;
-            let judge = |authorizer: &dyn kijabi_meta::cel::Authorizer| {
+            let judge = |authorizer: &dyn kijabi_kinds::cel::Authorizer| {
                 policy.program.judge(&activation.subject(&params, authorizer))
             };
             let verdict = cel_authorizer.evaluate(judge).await;

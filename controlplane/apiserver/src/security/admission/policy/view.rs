@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use kijabi_meta::policy::{MutatingPolicy, ValidatingPolicy};
-use kijabi_meta::selector::SelectorError;
+use kijabi_kinds::policy::{MutatingPolicy, ValidatingPolicy};
+use kijabi_kinds::selector::SelectorError;
 use parking_lot::RwLock;
 use serde_json::Value;
 

@@ -7,7 +7,7 @@ mod view;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kijabi_meta::kinds::priorityclass::SYSTEM;
+use kijabi_kinds::kinds::priorityclass::SYSTEM;
 use serde_json::Value;
 
 use self::view::Class;

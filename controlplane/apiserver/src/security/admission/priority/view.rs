@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use kijabi_meta::kinds::priorityclass::SYSTEM;
+use kijabi_kinds::kinds::priorityclass::SYSTEM;
 use parking_lot::RwLock;
 use serde_json::Value;
 

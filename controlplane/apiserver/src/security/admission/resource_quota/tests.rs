@@ -186,7 +186,7 @@ async fn a_quota_counts_before_the_cache_has_shown_it() {
         store.followers.lock().push(quotas.clone());
         let plugin = ResourceQuota::new(quotas, store);
         let (user, kind) =
-            (crate::base::user::User::default(), kijabi_meta::catalogue::lookup("", "v1", "pods"));
+            (crate::base::user::User::default(), kijabi_kinds::catalogue::lookup("", "v1", "pods"));
         let attributes = Attributes::new(&user, Operation::Create, kind.unwrap());
         let attributes = Attributes { namespace: "g", name: "p", ..attributes };
         let refused = plugin.validate(&attributes, Some(&json!({"spec": {}}))).await.unwrap_err();

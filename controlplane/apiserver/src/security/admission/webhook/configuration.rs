@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use kijabi_meta::kinds::client_config::REVIEW_VERSIONS;
-use kijabi_meta::policy::Conditions;
-use kijabi_meta::selector::SelectorError;
+use kijabi_kinds::kinds::client_config::REVIEW_VERSIONS;
+use kijabi_kinds::policy::Conditions;
+use kijabi_kinds::selector::SelectorError;
 use parking_lot::RwLock;
 use serde_json::Value;
 

@@ -13,10 +13,10 @@ use std::sync::atomic::Ordering;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use kijabi_meta::kind::Kind;
-use kijabi_meta::patch::{self, PatchError};
-use kijabi_meta::policy::Subject;
-use kijabi_meta::schema;
+use kijabi_kinds::kind::Kind;
+use kijabi_kinds::patch::{self, PatchError};
+use kijabi_kinds::policy::Subject;
+use kijabi_kinds::schema;
 use serde_json::{Value, json};
 
 use super::expressions::{self, CelAuthorizer};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use kijabi_meta::kind::Kind;
+use kijabi_kinds::kind::Kind;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
