@@ -7,8 +7,8 @@ use std::sync::Arc;
 use k8s_openapi::ClusterResourceScope;
 use k8s_openapi::api::core::v1::{NodeAddress, NodeSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kijabi_client::well_known::{CONTROL_PLANE, INGRESS_PORTS};
 use kijabi_common::ip::{self, Dual, Family, IpNet, OfFamily as _};
+use kijabi_model::well_known::{CONTROL_PLANE, INGRESS_PORTS};
 use serde::Deserialize;
 
 use crate::Backend;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 use kijabi_client::Key;
-use kijabi_client::well_known::{INGRESS_PORTS, RESERVED_PORTS, SERVICE_LB};
+use kijabi_model::well_known::{INGRESS_PORTS, RESERVED_PORTS, SERVICE_LB};
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 use tokio::sync::{Notify, watch};

@@ -69,14 +69,13 @@ pub use containerd::external_cni::ExternalCni;
 pub use containerd::teardown::teardown;
 pub use error::Error;
 use kijabi_network::dns;
-pub use kijabi_network::policies;
 
 /// The version the Node reports as `kubeletVersion`.
 pub const KUBELET_VERSION: &str = kijabi_model::version::GIT_VERSION;
 /// What a node declares in its status, in the order that the API server requires.
 const DECLARED_FEATURES: [&str; 2] = [
-    kijabi_client::well_known::RESIZES_POD_LEVEL,
-    kijabi_client::well_known::RESIZES_INIT_CONTAINERS,
+    kijabi_model::well_known::RESIZES_POD_LEVEL,
+    kijabi_model::well_known::RESIZES_INIT_CONTAINERS,
 ];
 
 /// Everything the agent of one node needs.

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 pub(crate) use kijabi_client::pods::has_ended;
-use kijabi_client::well_known::MIRROR;
+use kijabi_model::well_known::MIRROR;
 use kube::ResourceExt as _;
 
 /// Hex digits in the UID of a static pod. The API server assigns UUIDs, which are longer.

@@ -17,5 +17,3 @@ pub mod spelling;
 pub mod supervisor;
 #[cfg(feature = "runtime")]
 pub mod tasks;
-
-pub use kijabi_duration as duration;

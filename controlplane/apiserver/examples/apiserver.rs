@@ -5,7 +5,8 @@
 
 use std::path::PathBuf;
 
-use kijabi_apiserver::{ApiServer, Config, pki};
+use kijabi_apiserver::{ApiServer, Config};
+use kijabi_pki as pki;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {

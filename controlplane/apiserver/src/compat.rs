@@ -6,7 +6,8 @@ use std::sync::Arc;
 use http::{HeaderMap, StatusCode};
 use kijabi_common::tasks::Shutdown;
 use kijabi_kinds::kind::Kind;
-use kijabi_kinds::version::Level;
+use kijabi_model::version::Level;
+use kijabi_pki::{FrontProxy, Pki};
 use serde_json::Value;
 
 use crate::backend::cache::Entry;
@@ -23,7 +24,6 @@ use crate::controllers::bootstrap::Bootstrap;
 use crate::endpoints::aggregation::{Aggregation, PROXY_NAME, Published};
 use crate::endpoints::negotiate::{Item, ListEncoder, ListMeta, Output};
 use crate::endpoints::nodes::Nodes;
-use crate::pki::{FrontProxy, Pki};
 use crate::security::authz::Authorizer;
 use crate::security::impersonation::impersonate_for;
 use crate::serve::apiserver::{ApiServer, StartError};

@@ -26,9 +26,6 @@ pub use endpoints::{
     aggregation, connect, discovery, handler, health, issuer, logs, negotiate, nodes, openapi,
     router, usage, zpages,
 };
-pub use kijabi_dial::Dialer;
-pub use kijabi_pki as pki;
-pub use pki::{Pki, PkiOptions};
 pub use security::{admission, audit, authn, authz, impersonation};
 pub use serve::apiserver::{ApiServer, StartError};
 pub use serve::{apiserver, certificates, filters, flowcontrol, server, tls};

@@ -1,8 +1,7 @@
 //! What a pod needs among a node's `status.declaredFeatures` (KEP-5328).
 
 use k8s_openapi::api::core::v1::PodSpec;
-
-use crate::well_known::RESTARTS_ALL_CONTAINERS;
+use kijabi_model::well_known::RESTARTS_ALL_CONTAINERS;
 
 /// The features without which a node cannot run the pod.
 pub fn required(spec: &PodSpec) -> Vec<&'static str> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kijabi_common::tasks::{self, Shutdown};
-pub use kijabi_model::version::Level;
+use kijabi_model::version::Level;
 use kube::api::{Api, ListParams};
 use kube::core::Request;
 use kube::runtime::watcher::Config;

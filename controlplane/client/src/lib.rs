@@ -28,7 +28,6 @@ pub mod watch;
 
 pub use cache::{Cache, Key, ObjectChange};
 pub use errors::message_of;
-pub use kijabi_model::well_known;
 pub use queue::WorkQueue;
 
 /// The annotation of a service that names the node which answers for its load balancer's address. The

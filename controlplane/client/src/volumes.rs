@@ -8,12 +8,12 @@ use k8s_openapi::api::core::v1::{
     PersistentVolumeClaimVolumeSource, PersistentVolumeSpec, Volume,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kijabi_model::well_known::STORAGE_CLASS as CLASS;
 use kube::core::{Selector, SelectorExt as _};
 
 use crate::events::reference_to;
 use crate::node_selector::{Labels, NodeSelector};
 use crate::quantity::parse_nanos;
-use crate::well_known::STORAGE_CLASS as CLASS;
 
 /// Marks a fully bound claim. If its volume then disappears, the claim is `Lost`.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";

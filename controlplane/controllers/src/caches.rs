@@ -30,12 +30,13 @@ use k8s_openapi::api::storage::v1::{
 };
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kijabi_client::cache::{IndexFn, compact, spawn_watch_with};
-use kijabi_client::level::{Level, spawn_watch_since};
+use kijabi_client::level::spawn_watch_since;
 use kijabi_client::pod_view::PodView;
 use kijabi_client::volumes::{class_of_claim, class_of_volume, volume_of};
 use kijabi_client::{Cache, Key, WorkQueue};
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_credentials::token;
+use kijabi_model::version::Level;
 use kube::runtime::watcher::Config;
 use kube::{Api, Client, Resource};
 use parking_lot::Mutex;

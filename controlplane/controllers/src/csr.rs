@@ -4,8 +4,8 @@
 use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestCondition,
 };
-pub(crate) use kijabi_client::well_known::CLIENT_SIGNER as CLIENT;
 use kijabi_credentials::CertificateRequest;
+pub(crate) use kijabi_model::well_known::CLIENT_SIGNER as CLIENT;
 
 /// The signer of kubelet client certificates.
 pub(crate) const NODE_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";

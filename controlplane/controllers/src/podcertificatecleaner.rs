@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use k8s_openapi::api::certificates::v1::PodCertificateRequest;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-use kijabi_client::level::Level;
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, WorkQueue};
+use kijabi_model::version::Level;
 use kube::api::{Api, DeleteParams, Preconditions};
 use kube::{Client, ResourceExt as _};
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::certificates::v1::{ClusterTrustBundle, ClusterTrustBundleSpec};
-use kijabi_client::level::Level;
 use kijabi_client::{Cache, Key, WorkQueue};
+use kijabi_model::version::Level;
 use kube::api::{Api, DeleteParams, ObjectMeta, PostParams};
 use kube::runtime::watcher::Config;
 use kube::{Client, ResourceExt as _};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
 use ipnet::IpNet;
-pub(crate) use kijabi_client::well_known::ingress::SHARE_WITH;
+pub(crate) use kijabi_model::well_known::ingress::SHARE_WITH;
 
 use crate::cors::{CREDENTIALS, Cors};
 use crate::external_auth::{COMPANIONS, ExternalAuth};

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kijabi_client::well_known::SERVICE_LABEL;
 use kijabi_client::{Cache, Key};
 use kijabi_common::rng;
+use kijabi_model::well_known::SERVICE_LABEL;
 use kube::ResourceExt as _;
 use parking_lot::Mutex;
 

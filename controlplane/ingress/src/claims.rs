@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::IngressClass;
 use kijabi_client::errors::{code_of, message_of};
-use kijabi_client::well_known::ingress::HOST_CLAIMS;
+use kijabi_model::well_known::ingress::HOST_CLAIMS;
 use kube::ResourceExt as _;
 use kube::api::{Api, Patch, PatchParams};
 use serde::{Deserialize, Serialize};

@@ -10,8 +10,8 @@ use std::time::Duration;
 use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kijabi_client::message_of;
-use kijabi_client::well_known::INGRESS_CLASS;
-use kijabi_client::well_known::ingress::{
+use kijabi_model::well_known::INGRESS_CLASS;
+use kijabi_model::well_known::ingress::{
     FORCE_SSL_REDIRECT, FORWARDED_HEADERS_FROM, PROXY_PROTOCOL_FROM, SHARE_WITH, SSL_REDIRECT,
 };
 use kube::ResourceExt as _;

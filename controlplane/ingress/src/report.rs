@@ -8,9 +8,9 @@ use std::time::Duration;
 use k8s_openapi::api::networking::v1::Ingress;
 use kijabi_client::Key;
 use kijabi_client::events::{EventApi, EventType, Recorder};
-use kijabi_client::well_known::INGRESS_CLASS;
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks::Shutdown;
+use kijabi_model::well_known::INGRESS_CLASS;
 use serde_json::json;
 
 use crate::class::{CONTROLLER, class_of};

@@ -145,7 +145,7 @@ pub struct Trash {
     #[arg(long)]
     pub(crate) empty: bool,
     /// Set how long the cluster keeps new items, such as 24h; 0 turns the trash off and empties it.
-    #[arg(long, value_name = "DURATION", value_parser = kijabi_common::duration::parse)]
+    #[arg(long, value_name = "DURATION", value_parser = kijabi_duration::parse)]
     #[arg(conflicts_with_all = ["words", "namespace", "empty"])]
     pub(crate) keep: Option<std::time::Duration>,
     /// Set how much of the store kept Secrets may take, from 4Mi to 256Mi.
@@ -250,7 +250,7 @@ pub struct Undo {
     #[arg(long, requires = "to")]
     pub(crate) include_state: bool,
     /// How long to wait for restored workloads to be ready before exiting with 3; 0 skips the check.
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = kijabi_common::duration::parse)]
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = kijabi_duration::parse)]
     pub(crate) wait: std::time::Duration,
     /// Put the object or, without one, the namespace of -n back as it was at this time.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]

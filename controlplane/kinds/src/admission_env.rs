@@ -5,7 +5,7 @@
 
 use std::sync::LazyLock;
 
-use crate::cel::{Environment, Object, Program, Refusal, Type};
+use kijabi_cel::{Environment, Object, Program, Refusal, Type};
 
 /// Which of the optional variables are declared.
 #[derive(Clone, Copy, Debug, Default)]

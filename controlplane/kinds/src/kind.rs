@@ -8,11 +8,11 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
+use kijabi_model::schema::{self, Type};
 use serde_json::Value;
 
 use crate::custom::Custom;
-use crate::field::FieldError;
-use crate::schema::{self, Type};
 
 /// Everything the API server must know to serve one resource of one group and version.
 #[derive(Debug)]
@@ -166,7 +166,7 @@ pub trait Strategy: Sync + std::fmt::Debug {
     /// Validates a name, or with `prefix` a `generateName`, and returns the error details. Most
     /// kinds accept any DNS subdomain.
     fn validate_name(&self, name: &str, prefix: bool) -> Vec<String> {
-        crate::name::name_is_subdomain(name, prefix)
+        kijabi_model::name::name_is_subdomain(name, prefix)
     }
 
     /// Texts of `Warning` headers for a request that creates (`old` is `None`) or updates the

@@ -1,13 +1,13 @@
 //! Defaulting and validation that depend on the API level, other than gated fields.
 
+use kijabi_model::field::FieldError;
+use kijabi_model::version::Level;
 use serde_json::{Value, json};
 
-use crate::field::FieldError;
 use crate::gates::is_on;
 use crate::kind::Kind;
 use crate::kinds::look::{EditFields as _, Look as _, bump_generation_if};
 use crate::kinds::{equality, pod};
-use crate::version::Level;
 
 const LATE_POD_DEFAULTS: &str = "PodLevelResourcesFixDefaulting";
 

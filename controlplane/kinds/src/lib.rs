@@ -1,7 +1,6 @@
 //! Kubernetes' API kinds without I/O: defaulting, validation, tables, custom resources and OpenAPI.
 //!
-//! A kind is an entry in [`catalogue::KINDS`], not a Rust type. The object model and CEL are
-//! re-exported, because the API server needs all three.
+//! A kind is an entry in [`catalogue::KINDS`], not a Rust type.
 
 mod admission_env;
 pub mod catalogue;
@@ -14,9 +13,3 @@ mod levels;
 pub mod openapi;
 pub mod policy;
 mod update;
-
-pub use kijabi_cel as cel;
-pub use kijabi_model::{
-    Object, codec, equality, field, managed, name, objectmeta, patch, quantity, quota, schema,
-    selector, version, well_known,
-};

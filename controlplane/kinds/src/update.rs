@@ -3,12 +3,12 @@
 //! An earlier release may have stored an object that today's rules refuse. Its finalizers must remain
 //! removable and its status writable, so an update is refused only for errors that it introduces.
 
+use kijabi_model::field::FieldError;
+use kijabi_model::{name, objectmeta};
 use serde_json::Value;
 
-use crate::field::FieldError;
 use crate::kind::{Kind, Strategy};
 use crate::kinds::check::only_new;
-use crate::{name, objectmeta};
 
 /// The kinds whose updates check `generateName` as a creation does.
 const CHECKS_GENERATE_NAME: &str = "CSINode CSIStorageCapacity ConfigMap ControllerRevision DeviceClass \

@@ -6,9 +6,9 @@
 
 use jiff::Timestamp;
 use kijabi_kinds::catalogue::KINDS;
-use kijabi_kinds::codec::normalized;
 use kijabi_kinds::kind::Kind;
-use kijabi_kinds::schema;
+use kijabi_model::codec::normalized;
+use kijabi_model::schema;
 use serde_json::{Value, json};
 
 fn recorded() -> Vec<Value> {

@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Affinity, PodAffinityTerm};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kijabi_client::node_selector::Labels;
 use kube::core::{Expression, Selector, SelectorExt as _};
-
-use crate::selector::Labels;
 
 /// The labels of each namespace.
 pub(crate) type Namespaces = BTreeMap<String, Labels>;

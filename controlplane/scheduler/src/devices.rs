@@ -13,12 +13,12 @@ use k8s_openapi::api::resource::v1::{
 };
 use kijabi_cel::DeviceInput;
 use kijabi_client::Key;
-use kijabi_client::level::Level;
+use kijabi_client::node_selector::NodeSelector;
 use kijabi_client::quantity::parse_nanos;
 use kijabi_client::resource_claims::{allocation_of, is_tainted_by};
+use kijabi_model::version::Level;
 
 use crate::node::Node;
-use crate::selector::NodeSelector;
 
 /// Amounts, in billionths, by driver, pool, counter set and counter (KEP-4815).
 pub(crate) type Counters = BTreeMap<[String; 4], i128>;

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use k8s_openapi::api::core::v1::Toleration;
+use kijabi_client::node_selector::{Labels, NodeSelector};
 
 use crate::node::Slot;
 use crate::pod::PodInfo;
 use crate::profile::Profile;
-use crate::selector::{Labels, NodeSelector};
 
 /// For each slot, whether its node is known to pass the filters that read only the Node object.
 #[derive(Clone, Default)]

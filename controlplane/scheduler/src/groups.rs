@@ -4,9 +4,8 @@
 use std::collections::BTreeMap;
 
 use kijabi_client::Key;
+use kijabi_client::node_selector::Labels;
 use kube::core::Selector;
-
-use crate::selector::Labels;
 
 /// The selectors of Services.
 #[derive(Debug, Default)]

@@ -45,7 +45,6 @@ mod watched_pod;
 use std::sync::Arc;
 
 use kijabi_client::election::{Election, Pace};
-pub use kijabi_client::node_selector as selector;
 use kijabi_common::tasks::Shutdown;
 
 pub use self::config::Config;

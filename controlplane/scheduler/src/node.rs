@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node as ApiNode, Taint};
-pub use kijabi_client::well_known::HOSTNAME as HOSTNAME_LABEL;
+use kijabi_client::node_selector::Labels;
+pub use kijabi_model::well_known::HOSTNAME as HOSTNAME_LABEL;
 
 use crate::pod::{HostPort, PodInfo};
 use crate::resources::Resources;
-use crate::selector::Labels;
 
 /// The label that names a node's zone.
 pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";

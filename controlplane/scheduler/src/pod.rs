@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::Key;
+use kijabi_client::node_selector::{Labels, NodeSelector, Term};
 use kijabi_client::resource_claims::{ClaimName, claims_of};
 use kijabi_client::volumes::claim_name;
 use kube::core::{Expression, Selector};
@@ -17,7 +18,6 @@ use kube::core::{Expression, Selector};
 use crate::affinity::{self, Namespaces, PodSelector, Rule, compile_selector};
 use crate::profile::Profile;
 use crate::resources::{self, Resources};
-use crate::selector::{Labels, NodeSelector, Term};
 
 /// A taint effect.
 pub const NO_SCHEDULE: &str = "NoSchedule";

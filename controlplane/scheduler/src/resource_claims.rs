@@ -8,7 +8,7 @@ use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim};
 use k8s_openapi::serde::de::DeserializeOwned;
 use kijabi_client::cache::spawn_watch;
 use kijabi_client::errors::ignore_not_found;
-use kijabi_client::level::{self, Level, spawn_watch_since};
+use kijabi_client::level::{self, spawn_watch_since};
 use kijabi_client::resource_claims::{
     FINALIZER, allocation_of, consumers_of, is_protected, is_reserved_for, reserve_for,
 };
@@ -16,6 +16,7 @@ use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, outcome};
 use kijabi_common::clock;
 use kijabi_common::tasks::{self, Shutdown};
+use kijabi_model::version::Level;
 use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 use kube::runtime::watcher::Config;
 use kube::{Client, Resource, ResourceExt as _};

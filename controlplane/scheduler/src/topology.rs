@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Toleration;
+use kijabi_client::node_selector::{Labels, NodeSelector};
 
 use crate::node::{Node, Slot};
 use crate::pod::{NO_EXECUTE, NO_SCHEDULE, tolerates};
-use crate::selector::{Labels, NodeSelector};
 
 /// How nodes are divided into domains, and which nodes are eligible: only pods on those count.
 #[derive(Debug, Default, PartialEq)]

@@ -11,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::json::{member, members};
+use kijabi_client::node_selector::Labels;
 use kijabi_client::{Cache, Key, pods};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -18,7 +19,6 @@ use serde::de::IgnoredAny;
 use crate::Config;
 use crate::pod::PodInfo;
 use crate::profile::{DEFAULT_NAME, Profile};
-use crate::selector::Labels;
 
 /// One pod of the watch.
 #[derive(Debug)]

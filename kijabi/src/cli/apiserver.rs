@@ -51,7 +51,7 @@ pub(crate) struct StandaloneFlags {
     /// The API level, such as 1.36; that of the data if not given. A higher one raises the data's for
     /// good: earlier releases must not use it afterwards.
     #[arg(long, value_name = "VERSION", value_parser = super::kube::level)]
-    pub(crate) emulated_version: Option<kijabi_kinds::version::Level>,
+    pub(crate) emulated_version: Option<kijabi_model::version::Level>,
     /// Prefix of all keys in the store.
     #[arg(long, default_value = "/registry")]
     etcd_prefix: String,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use kijabi_apiserver::history::HistoryConfig;
-use kijabi_kinds::quantity::Quantity;
+use kijabi_model::quantity::Quantity;
 
 #[derive(Args, Debug)]
 #[expect(clippy::struct_field_names, reason = "they are the flags' names")]

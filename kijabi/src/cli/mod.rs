@@ -235,7 +235,7 @@ pub(crate) struct Up {
     /// The API level, such as 1.36; that of the data if not given. A higher one raises the data's for
     /// good: earlier releases must not use it afterwards.
     #[arg(long, value_name = "VERSION", value_parser = kube::level)]
-    pub(crate) emulated_version: Option<kijabi_kinds::version::Level>,
+    pub(crate) emulated_version: Option<kijabi_model::version::Level>,
     /// This node's name; the host name if not given.
     #[arg(long)]
     pub(crate) node_name: Option<String>,
@@ -477,7 +477,7 @@ pub(crate) struct Agent {
 /// A duration in Go's notation. Forms such as `2min` stay valid, because a release accepted them.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let released = || Duration::try_from(text.parse::<SignedDuration>().ok()?).ok();
-    kijabi_common::duration::parse(text).or_else(|error| released().ok_or(error.to_string()))
+    kijabi_duration::parse(text).or_else(|error| released().ok_or(error.to_string()))
 }
 
 /// Validates a CIDR, or one per IP family.

@@ -25,7 +25,7 @@ pub(crate) struct TestCluster {
     pub(crate) controllers: Controllers,
     /// Serve the API of this version of Kubernetes, such as 1.36; the newest if not given.
     #[arg(long, value_name = "VERSION", value_parser = super::kube::level)]
-    pub(crate) emulated_version: Option<kijabi_kinds::version::Level>,
+    pub(crate) emulated_version: Option<kijabi_model::version::Level>,
     /// Simulated nodes, with `--controllers all`.
     #[arg(long, default_value_t = NODES, value_parser = clap::value_parser!(u32).range(1..=4_096))]
     pub(crate) nodes: u32,
@@ -61,7 +61,7 @@ pub(crate) struct Envtest {
     pub(crate) directory: Option<PathBuf>,
     /// Let this directory's kube-apiserver serve the API of that version of Kubernetes, such as 1.36.
     #[arg(long, value_name = "VERSION", value_parser = super::kube::level)]
-    pub(crate) emulated_version: Option<kijabi_kinds::version::Level>,
+    pub(crate) emulated_version: Option<kijabi_model::version::Level>,
 }
 
 #[derive(clap::Args, Debug)]

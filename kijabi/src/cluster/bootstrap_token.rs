@@ -59,7 +59,7 @@ fn rfc3339(seconds: u64) -> String {
 
 /// Parses a TTL such as `24h0m0s` into seconds. `0` never expires, and gives `None`.
 pub(crate) fn ttl(text: &str) -> anyhow::Result<Option<u64>> {
-    let seconds = kijabi_common::duration::parse(text.trim())?.as_secs_f64().ceil() as u64;
+    let seconds = kijabi_duration::parse(text.trim())?.as_secs_f64().ceil() as u64;
     Ok((seconds > 0).then_some(seconds))
 }
 

@@ -1,7 +1,7 @@
 //! The values of `--node-label`, `--node-taint` and `--control-plane-endpoint`.
 
 use k8s_openapi::api::core::v1::Taint;
-use kijabi_kinds::name::{label_key, label_value};
+use kijabi_model::name::{label_key, label_value};
 
 /// kubeadm's taint for control plane nodes.
 pub(crate) const CONTROL_PLANE_TAINT: &str = "node-role.kubernetes.io/control-plane:NoSchedule";
@@ -68,7 +68,7 @@ pub(crate) fn certificate_name(text: &str) -> Result<String, &'static str> {
 }
 
 pub(crate) fn dns_domain(text: &str) -> Result<String, &'static str> {
-    let faults = kijabi_kinds::name::dns1123_subdomain(&text.to_ascii_lowercase());
+    let faults = kijabi_model::name::dns1123_subdomain(&text.to_ascii_lowercase());
     faults.is_empty().then(|| text.to_owned()).ok_or("expected a DNS name")
 }
 

@@ -170,7 +170,7 @@ pub(crate) fn is_up(node: &Node) -> bool {
 }
 
 pub(crate) fn is_master(node: &Node) -> bool {
-    node.labels().contains_key(kijabi_client::well_known::CONTROL_PLANE)
+    node.labels().contains_key(kijabi_model::well_known::CONTROL_PLANE)
 }
 
 /// What to check if the pod network does not lead to this Node.

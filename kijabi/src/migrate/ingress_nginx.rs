@@ -9,10 +9,10 @@ use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::api::networking::v1::IngressClass;
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
-use kijabi_client::well_known::ingress::{
+use kijabi_ingress::{CLASS, HSTS};
+use kijabi_model::well_known::ingress::{
     FORCE_SSL_REDIRECT, FORWARDED_HEADERS_FROM, PROXY_PROTOCOL_FROM, SHARE_WITH, SSL_REDIRECT,
 };
-use kijabi_ingress::{CLASS, HSTS};
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::json;

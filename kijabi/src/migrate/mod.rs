@@ -153,7 +153,7 @@ fn objects(folder: &Path, snapshot: Option<&Path>) -> anyhow::Result<Import> {
 
 /// A stored object, unless it is encrypted.
 fn decode(value: &[u8]) -> Option<serde_json::Value> {
-    serde_json::from_slice(value).ok().or_else(|| kijabi_kinds::codec::decode_stored(value).ok())
+    serde_json::from_slice(value).ok().or_else(|| kijabi_model::codec::decode_stored(value).ok())
 }
 
 fn read(path: &Path) -> anyhow::Result<Vec<u8>> {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use kijabi_common::{clock, config_text};
-use kijabi_kinds::version::Level;
+use kijabi_model::version::Level;
 use kijabi_pki::write_private;
 use serde_json::Value;
 

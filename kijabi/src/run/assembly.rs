@@ -119,7 +119,7 @@ impl Assembly {
         &self,
         config: kijabi_apiserver::Config,
         ranges: ServiceRanges,
-        level: Option<kijabi_kinds::version::Level>,
+        level: Option<kijabi_model::version::Level>,
     ) -> anyhow::Result<&ApiServer> {
         let server = ApiServer::start_at(config, ranges, level).await?;
         assert!(self.0.api.set(server).is_ok(), "an assembly has one API server");

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Node;
-use kijabi_client::well_known::CONTROL_PLANE;
+use kijabi_model::well_known::CONTROL_PLANE;
 use kube::api::ListParams;
 use kube::runtime::watcher::{Config, Event};
 use kube::{Api, Client};

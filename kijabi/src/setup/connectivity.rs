@@ -197,7 +197,7 @@ impl Joining<'_> {
 
 /// After a join: warns if the pod network leads to no control plane machine.
 pub(super) async fn check_tunnel(nodes: &Api<Node>, settings: &Settings) {
-    let masters = ListParams::default().labels(kijabi_client::well_known::CONTROL_PLANE);
+    let masters = ListParams::default().labels(kijabi_model::well_known::CONTROL_PLANE);
     let Ok(masters) = nodes.list(&masters).await else { return };
     let targets: Vec<_> = masters.iter().filter_map(Target::pod_network).collect();
     if targets.is_empty() || settings.cni.is_some() || settings.container_runtime_endpoint.is_some()

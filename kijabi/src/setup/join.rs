@@ -12,7 +12,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kijabi_common::clock;
 use kijabi_common::ip::{self, Dual, OfFamily as _};
 use kijabi_credentials::BootstrapToken;
-use kijabi_kinds::version::Level;
+use kijabi_model::version::Level;
 use kube::api::ListParams;
 use kube::config::AuthInfo;
 use kube::{Api, Client};

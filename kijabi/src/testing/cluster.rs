@@ -99,7 +99,7 @@ async fn with_store(args: &TestCluster, data: &Path, shutdown: &Shutdown) -> any
     }
     // The controllers outlive the command, which may clean up when it is told to stop. A saved
     // cluster is a copy, so it need not stay readable by older releases.
-    let level = args.emulated_version.or(Some(kijabi_kinds::version::Level::CURRENT));
+    let level = args.emulated_version.or(Some(kijabi_model::version::Level::CURRENT));
     Assembly::run(OnError::Return, &Shutdown::new(), async |assembly| {
         let handle = assembly.clone();
         let starting = async move { handle.start_store(store, Options::default()).await.map(drop) };

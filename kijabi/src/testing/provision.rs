@@ -3,7 +3,7 @@
 use futures::{StreamExt as _, TryStreamExt as _};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::StorageClass;
-use kijabi_client::well_known::{LOCAL_PATH, SERVICE_LB};
+use kijabi_model::well_known::{LOCAL_PATH, SERVICE_LB};
 use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
 use serde_json::json;
 

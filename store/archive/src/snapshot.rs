@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use kijabi_bucket::Folder;
+use kijabi_common::{clock, tasks};
 use kijabi_machine::Row;
 use kijabi_machine::exchange::{Bucket, Taking};
 use kijabi_machine::state::StateBatch;
 use kijabi_server::backup::SnapshotFile;
 use kijabi_source::{Head, Link};
 use kijabi_store_base::limits::SNAPSHOT_DISK_RESERVE_BYTES;
-use kijabi_store_base::{clock, tasks};
 use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 use ring::digest::{Context, SHA256};
 

@@ -123,8 +123,3 @@ pub const SNAPSHOT_STREAMS_MAX: usize = 4;
 pub const SNAPSHOT_DISK_RESERVE_BYTES: u64 = 256 << 20;
 /// Size of one write batch when importing etcd's database.
 pub const IMPORT_BATCH_BYTES: usize = 4 << 20;
-
-#[cfg(feature = "runtime")]
-pub use kijabi_common::tasks::UPKEEP_THREADS_MAX;
-
-pub use crate::compat::{KEEP_ALIVE_HANDED_MAX, LEASE_RENEWALS_WAITING_MAX, RANGE_KEY_BYTES};

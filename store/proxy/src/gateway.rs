@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use futures::future::BoxFuture;
-use kijabi_store_base::supervisor::Owner;
-use kijabi_store_base::tasks::{self, Shutdown};
+use kijabi_common::supervisor::Owner;
+use kijabi_common::tasks::{self, Shutdown};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 

@@ -22,8 +22,8 @@ mod watch;
 
 use std::ffi::OsString;
 
+use kijabi_common::tasks::Shutdown;
 use kijabi_server::Config;
-use kijabi_store_base::tasks::Shutdown;
 
 pub use flags::Stop;
 

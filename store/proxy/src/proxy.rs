@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
+use kijabi_common::supervisor::Owner;
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_server::config::{KeepAlive, TlsFiles, TlsLimits, TlsVersion};
 use kijabi_server::front::{self, Connector, Handler, Listener, ListenerTls};
-use kijabi_store_base::supervisor::Owner;
-use kijabi_store_base::tasks::{self, Shutdown};
 
 use crate::ROLE;
 use crate::cluster::{self, Advertised};

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kijabi_common::clock;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::cluster_client::ClusterClient;
 use kijabi_proto::etcdserverpb::kv_client::KvClient;
@@ -10,7 +11,6 @@ use kijabi_proto::etcdserverpb::lease_client::LeaseClient;
 use kijabi_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use kijabi_proto::standby;
 use kijabi_proto::standby::standby_client::StandbyClient;
-use kijabi_store_base::clock;
 use kijabi_store_client::Connection;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};

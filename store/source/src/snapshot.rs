@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use kijabi_common::tasks;
 use kijabi_proto::etcdserverpb::SnapshotRequest;
 use kijabi_server::backup::{HashCheck, SnapshotFile};
-use kijabi_store_base::tasks;
 use tokio::io::{AsyncWriteExt as _, BufWriter};
 
 use crate::link::SCAN_TIMEOUT;

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use kijabi_common::clock;
 use kijabi_proto::etcdserverpb::alarm_request::AlarmAction;
 use kijabi_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use kijabi_proto::standby::{FenceRequest, FenceResponse, Promotion};
 use kijabi_source::{self as source, Link};
-use kijabi_store_base::clock;
 use tonic::Code;
 
 use crate::error::Error;

@@ -5,13 +5,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kijabi_common::clock;
 use kijabi_machine::Machine;
 use kijabi_machine::standby::UNKNOWN_TTL_SECONDS;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{Position, Progress, Record};
 use kijabi_server::standby::Replica;
 use kijabi_source::{Head, Link, Source};
-use kijabi_store_base::clock;
 use parking_lot::Mutex;
 
 use crate::error::Error;

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use kijabi_common::clock;
+use kijabi_common::metrics::register;
 use kijabi_proto::standby::Role;
 use kijabi_server::standby::Replica;
-use kijabi_store_base::clock;
-use kijabi_store_base::metrics::register;
 use prometheus::{Gauge, IntGauge, Registry};
 
 use crate::leader::{self, Leader};

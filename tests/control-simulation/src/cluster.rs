@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderValue;
-use kijabi_apiserver::{ApiServer, Pki, PkiOptions};
+use kijabi_apiserver::ApiServer;
 use kijabi_common::tasks::{self, Shutdown};
+use kijabi_pki::{Pki, PkiOptions};
 use kijabi_server::config::{Parsed, parse};
 use kijabi_simulation::kernel::names::fixed_address;
 use kijabi_simulation::kernel::with;

@@ -41,7 +41,7 @@ const RULES: &[(&[&str], &[&str], &str)] = &[
             "parse::<jiff::SignedDuration>",
         ],
         &["common/duration/", "kijabi/src/cli/mod.rs"],
-        "kijabi_common::duration",
+        "kijabi_duration",
     ),
     // CEL follows the parser of Go, with its messages.
     (&["u32::MAX.checked_sh", "u32::MAX << (32"], &["controlplane/cel/"], "ipnet"),

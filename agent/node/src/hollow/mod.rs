@@ -13,9 +13,9 @@ use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Taint;
 use kijabi_client::Cache;
 use kijabi_client::watch::{Collection, discard};
-use kijabi_client::well_known::{CONTROL_PLANE, NODE_LABEL};
 use kijabi_common::ip::{Dual, Family};
 use kijabi_common::tasks::{Shutdown, spawn_until};
+use kijabi_model::well_known::{CONTROL_PLANE, NODE_LABEL};
 use kube::runtime::watcher;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 

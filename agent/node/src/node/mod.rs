@@ -187,7 +187,7 @@ impl Heartbeat {
             status::add_sandbox_failure(self.host.sandboxes.failure(), &before, now, &mut status);
         } else {
             // No container of a hollow node ends, so every restart rule holds.
-            let feature = kijabi_client::well_known::RESTARTS_ALL_CONTAINERS;
+            let feature = kijabi_model::well_known::RESTARTS_ALL_CONTAINERS;
             status.declared_features.get_or_insert_default().push(feature.to_owned());
         }
         addresses::show_on_node(self.host.add_ons.second_node_ip, &mut status);

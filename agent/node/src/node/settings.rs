@@ -267,11 +267,11 @@ mod go_duration {
     use serde::{Deserialize as _, Deserializer, Serializer};
 
     pub(super) fn serialize<S: Serializer>(value: &Duration, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&kijabi_common::duration::format(*value))
+        to.serialize_str(&kijabi_duration::format(*value))
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
-        kijabi_common::duration::parse(&String::deserialize(from)?).map_err(D::Error::custom)
+        kijabi_duration::parse(&String::deserialize(from)?).map_err(D::Error::custom)
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use k8s_openapi::api::core::v1::{Container as ApiContainer, Pod, VolumeMountStatus};
-use kijabi_client::well_known::APPARMOR as APPARMOR_ANNOTATION;
+use kijabi_model::well_known::APPARMOR as APPARMOR_ANNOTATION;
 use parking_lot::Mutex;
 
 use super::Local;

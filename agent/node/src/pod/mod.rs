@@ -46,6 +46,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container as ApiContainer, Pod};
 use kijabi_common::ip::Dual;
+use kijabi_network::policies::Isolation;
 
 use self::backoff::{Backoff, Millis};
 pub use self::dispatch::run;
@@ -58,7 +59,6 @@ use crate::events::Recorder;
 use crate::kill_requests::Orders;
 use crate::node::host::Host;
 pub use crate::pod_manager::Known;
-use crate::policies::Isolation;
 use crate::runtime::{Observed, RunState, Runtime};
 use crate::stats::{Stats, StatsSources};
 use crate::volume::Volumes;

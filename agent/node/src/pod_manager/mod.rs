@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
-use kijabi_client::well_known::MIRROR;
+use kijabi_model::well_known::MIRROR;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, Pod, PodStatus};
-use kijabi_client::well_known::MIRROR;
 use kijabi_common::ip::Dual;
 use kijabi_common::supervisor;
+use kijabi_model::well_known::MIRROR;
 use kube::api::{Api, PostParams};
 use kube::{Resource as _, ResourceExt as _};
 use serde_json::json;

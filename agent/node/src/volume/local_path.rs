@@ -15,11 +15,11 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::cache::spawn_watch;
 use kijabi_client::volumes::{PROVISIONED_BY, annotation, phase_of};
-use kijabi_client::well_known::{
-    LOCAL_PATH as PROVISIONER, LOCAL_PATH as FINALIZER, LOCAL_PATH as ROOT_NOTE, NODE_LABEL,
-};
 use kijabi_client::{Cache, Key, WorkQueue};
 use kijabi_common::tasks::Shutdown;
+use kijabi_model::well_known::{
+    LOCAL_PATH as PROVISIONER, LOCAL_PATH as FINALIZER, LOCAL_PATH as ROOT_NOTE, NODE_LABEL,
+};
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use kube::runtime::watcher;
 use serde_json::json;

@@ -4,7 +4,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kijabi_client::well_known::CONTROL_PLANE;
+use kijabi_model::well_known::CONTROL_PLANE;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -128,7 +128,7 @@ impl Chart<'_> {
                 "its Job has cluster-admin, so it takes no valuesSecrets or repoCAConfigMap from a namespace other than kube-system. \
                  If the role edit is enough, add the annotation kijabi.io/cluster-admin: \"false\"",
             )
-        } else if !timeout.is_empty() && kijabi_common::duration::parse(timeout).is_err() {
+        } else if !timeout.is_empty() && kijabi_duration::parse(timeout).is_err() {
             Some("timeout is not a duration, such as 5m")
         } else {
             None

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kijabi_kinds::codec::{self, Expected, Media};
+use kijabi_model::codec::{self, Expected, Media};
 use serde::de::DeserializeOwned;
 
 /// Why a configuration file cannot be used.

@@ -17,8 +17,8 @@ use std::task::ready;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use kijabi_cel as cel;
 use kijabi_common::tasks;
-use kijabi_kinds::cel;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Semaphore, oneshot};
 
@@ -176,7 +176,7 @@ mod tests {
     use std::sync::mpsc;
 
     use futures::poll;
-    use kijabi_kinds::cel::{CALL_MAX, Environment, Meter, Program, Value};
+    use kijabi_cel::{CALL_MAX, Environment, Meter, Program, Value};
 
     use super::*;
 

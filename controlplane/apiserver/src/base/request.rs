@@ -7,7 +7,7 @@
 use std::fmt::Write as _;
 
 use http::Method;
-use kijabi_kinds::selector::FieldSelector;
+use kijabi_model::selector::FieldSelector;
 use percent_encoding::percent_decode_str;
 
 /// Longest namespace or object name in a path.

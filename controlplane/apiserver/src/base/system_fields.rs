@@ -7,8 +7,8 @@ use jiff::Timestamp;
 use kijabi_common::{clock, rng};
 use kijabi_kinds::catalogue::KINDS;
 use kijabi_kinds::kind::Kind;
-use kijabi_kinds::managed::{Rules, Write};
-use kijabi_kinds::{codec, objectmeta};
+use kijabi_model::managed::{Rules, Write};
+use kijabi_model::{codec, objectmeta};
 use serde_json::{Map, Value};
 
 /// The wall clock as Kubernetes writes it.

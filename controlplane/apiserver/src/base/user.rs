@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use kijabi_kinds::name::{dns1123_label, dns1123_subdomain};
+use kijabi_model::name::{dns1123_label, dns1123_subdomain};
 use serde_json::{Map, Value, json};
 
 /// The user of a request without credentials.

@@ -1,13 +1,13 @@
 //! The `/version` response. `gitVersion` names the Kubernetes API that is served, not this
 //! program's release, because clients compare it with their own.
 
-use kijabi_kinds::version::{Level, MINOR};
+use kijabi_model::version::{Level, MINOR};
 use serde_json::{Value, json};
 
 pub use crate::compat::version;
 
 /// The version of Kubernetes whose API is served.
-pub const GIT_VERSION: &str = kijabi_kinds::version::GIT_VERSION;
+pub const GIT_VERSION: &str = kijabi_model::version::GIT_VERSION;
 
 /// The `/version` response with `level` as the emulated version.
 pub(crate) fn version_at(level: Level) -> Value {

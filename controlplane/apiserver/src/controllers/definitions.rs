@@ -15,7 +15,7 @@ use kijabi_common::tasks::Shutdown;
 use kijabi_kinds::custom::definition;
 use kijabi_kinds::kind::Kind;
 use kijabi_kinds::kinds::customresourcedefinition::status;
-use kijabi_kinds::well_known::EMPTIED;
+use kijabi_model::well_known::EMPTIED;
 use parking_lot::Mutex;
 use serde_json::Value;
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use futures::future::try_join_all;
 use kijabi_kinds::kind::Kind;
-use kijabi_kinds::{codec, managed};
+use kijabi_model::{codec, managed};
 use serde_json::Value;
 
 use crate::backend::storage::{Client, Key, encode};

@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 use kijabi_common::tasks::Shutdown;
-use kijabi_kinds::field::FieldError;
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use crate::base::exchange::{self, ApiRequest, Response, is_websocket};

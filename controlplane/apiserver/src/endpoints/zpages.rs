@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use http::{HeaderMap, StatusCode, header};
 use kijabi_common::clock;
-use kijabi_kinds::codec::yaml_write;
-use kijabi_kinds::version::Level;
+use kijabi_model::codec::yaml_write;
+use kijabi_model::version::Level;
 use serde_json::{Value, json};
 
 use crate::base::exchange::{self, Response};

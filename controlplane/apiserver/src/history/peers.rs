@@ -7,6 +7,7 @@ use std::sync::Arc;
 use http_body_util::BodyExt as _;
 use kijabi_common::{clock, tasks};
 use kijabi_history::{History, IMPORT_FILE};
+use kijabi_pki::Pki;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
@@ -18,7 +19,6 @@ use crate::backend::registry::Registry;
 use crate::base::body;
 use crate::base::limits::HISTORY_PEER_SILENCE_MAX;
 use crate::base::user::MASTERS;
-use crate::pki::Pki;
 
 /// How much later than ours a peer's history may begin, in milliseconds: both expire by their own clocks.
 const LATER_MAX: u64 = 60_000;

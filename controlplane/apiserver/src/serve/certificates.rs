@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use kijabi_pki::{KeyCert, Pki};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::sign::CertifiedKey;
@@ -12,7 +13,6 @@ use crate::backend::outbound::trust::{TlsError, Trust, identity};
 use crate::base::configuration::{BadConfiguration, bad};
 use crate::config::Config;
 pub use crate::config::{PairFiles, TlsConfig};
-use crate::pki::{KeyCert, Pki};
 use crate::serve::start_error::StartError;
 
 /// The SNI name that selects a serving certificate from the server's own CA, for the kubeconfigs

@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 
+use kijabi_pki::PkiError;
+
 use crate::backend::outbound::trust::TlsError;
 use crate::backend::storage::StoreError;
 use crate::base::configuration::BadConfiguration;
-use crate::pki::PkiError;
 use crate::security::authn::jwt::BadKey;
 
 /// Why a server cannot start.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kijabi_common::clock;
-use kijabi_kinds::well_known::CREDENTIAL_ID;
+use kijabi_model::well_known::CREDENTIAL_ID;
 use kijabi_net::tls;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::CryptoProvider;
@@ -148,7 +148,7 @@ fn provider(names: &[String]) -> Result<CryptoProvider, TlsError> {
 #[cfg(test)]
 pub(crate) fn client_config(
     ca_pem: &str,
-    own: Option<&crate::pki::KeyCert>,
+    own: Option<&kijabi_pki::KeyCert>,
 ) -> Result<rustls::ClientConfig, TlsError> {
     let own = own.map(crate::backend::outbound::trust::identity).transpose().map_err(failed)?;
     tls::client(tls::Trust::Bundle(ca_pem.as_bytes()), own, &[]).map_err(failed)
@@ -236,8 +236,9 @@ impl ClientCertVerifier for RequestClientCert {
 
 #[cfg(test)]
 mod tests {
+    use kijabi_pki::{Pki, PkiOptions};
+
     use super::*;
-    use crate::pki::{Pki, PkiOptions};
 
     fn certs(pem: &str) -> Vec<CertificateDer<'static>> {
         tls::certificates(pem.as_bytes()).unwrap()

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::core::v1::{ConfigMap, Endpoints, Node, Service};
-use kijabi_client::well_known::CONTROL_PLANE;
 use kijabi_credentials::CertificateRequest;
+use kijabi_model::well_known::CONTROL_PLANE;
 
 use crate::csr::{self, NODE_CLIENT, NODE_PREFIX, NODE_SERVING};
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{ObjectReference, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use kijabi_client::pod_view::PodView;
-use kijabi_client::well_known::SERVICE_LABEL;
 use kijabi_common::ip::Family;
+use kijabi_model::well_known::SERVICE_LABEL;
 use kube::api::ObjectMeta;
 
 use super::hints::{self, ZoneCpu};

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::pod_view::PodView;
-use kijabi_client::well_known::TRIGGER_TIME;
+use kijabi_model::well_known::TRIGGER_TIME;
 
 /// Sets or removes the annotation of a slice that is about to be written. `present` are the Service's
 /// slices so far.

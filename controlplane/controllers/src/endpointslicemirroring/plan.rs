@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointSubset, Endpoints, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
-use kijabi_client::well_known::SERVICE_LABEL;
+use kijabi_model::well_known::SERVICE_LABEL;
 use kube::api::ObjectMeta;
 
 use crate::owner;
@@ -19,7 +19,7 @@ const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 /// Annotations that are not mirrored.
 const OWN_ANNOTATIONS: [&str; 2] =
-    [kijabi_client::well_known::TRIGGER_TIME, "kubectl.kubernetes.io/last-applied-configuration"];
+    [kijabi_model::well_known::TRIGGER_TIME, "kubectl.kubernetes.io/last-applied-configuration"];
 /// Addresses copied from one subset (`--mirroring-max-endpoints-per-subset`).
 const ADDRESSES_MAX: usize = 1_000;
 

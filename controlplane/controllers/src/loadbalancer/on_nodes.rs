@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use kijabi_client::Key;
-use kijabi_client::well_known::{CONTROL_PLANE, INGRESS_PORTS, RESERVED_PORTS, SERVICE_LB};
 use kijabi_common::ip::Dual;
+use kijabi_model::well_known::{CONTROL_PLANE, INGRESS_PORTS, RESERVED_PORTS, SERVICE_LB};
 use kube::ResourceExt as _;
 
 use super::plan::{

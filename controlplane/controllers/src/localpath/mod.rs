@@ -16,10 +16,10 @@ use kijabi_client::volumes::{
     PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER, annotation, class_of_claim, phase_of,
     volume_of,
 };
-use kijabi_client::well_known::{
+use kijabi_client::{Cache, Key, WorkQueue};
+use kijabi_model::well_known::{
     LOCAL_PATH as PROVISIONER, LOCAL_PATH as FINALIZER, LOCAL_PATH as ROOT_NOTE, NODE_LABEL,
 };
-use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 

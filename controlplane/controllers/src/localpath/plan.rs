@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kijabi_client::events::reference_to;
 use kijabi_client::quantity::whole;
 use kijabi_client::volumes::{PROVISIONED_BY, annotation};
-use kijabi_client::well_known::HOSTNAME;
+use kijabi_model::well_known::HOSTNAME;
 use serde_json::json;
 
 use super::{FINALIZER, NODE_LABEL, PROVISIONER, ROOT_NOTE};

@@ -9,8 +9,8 @@ use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::time::{millis_between, whole_seconds};
-use kijabi_client::well_known::{NOT_READY, UNREACHABLE, UNSCHEDULABLE};
 use kijabi_common::clock::Instant;
+use kijabi_model::well_known::{NOT_READY, UNREACHABLE, UNSCHEDULABLE};
 
 use crate::nodes::is_ready;
 

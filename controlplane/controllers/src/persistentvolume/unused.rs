@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimCondition};
-use kijabi_client::level::Level;
 use kijabi_client::pod_view::PodView;
 use kijabi_client::time::now_time;
 use kijabi_client::{Cache, Key, WorkQueue};
+use kijabi_model::version::Level;
 use kube::Client;
 use kube::api::{Api, PostParams};
 

@@ -184,7 +184,7 @@ fn resource(pods: &[Value], name: &str, container: &str) -> Measured {
             let used = it["usage"].get(name)?;
             Some(sum.saturating_add(milli(used)))
         })?;
-        let window = kijabi_common::duration::parse(pod["window"].as_str()?).ok()?;
+        let window = kijabi_duration::parse(pod["window"].as_str()?).ok()?;
         let name = pod["metadata"]["name"].as_str()?.to_owned();
         Some((name, PodValue { milli, at: at(pod), window }))
     };

@@ -14,9 +14,9 @@ mod replicas;
 use std::sync::Arc;
 
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
-use kijabi_client::level::Level;
 use kijabi_client::pod_view::PodView;
 use kijabi_client::{Key, WorkQueue};
+use kijabi_model::version::Level;
 use parking_lot::Mutex;
 
 use self::reconcile::Autoscalers;

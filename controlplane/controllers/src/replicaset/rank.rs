@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::pod_view::PodView;
-use kijabi_client::well_known::DELETION_COST;
+use kijabi_model::well_known::DELETION_COST;
 
 use crate::pods::{condition, created, is_ready, node_of, phase_of, restarts_of};
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use k8s_openapi::api::resource::v1::{DeviceTaintRule, ResourceClaim, ResourceSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use kijabi_client::level::Level;
 use kijabi_client::pod_view::PodView;
 use kijabi_client::resource_claims::{consumers_of, devices_of, is_tainted_by};
 use kijabi_client::time::{now, now_time};
 use kijabi_client::{Cache, Key, WorkQueue};
+use kijabi_model::version::Level;
 use kube::ResourceExt as _;
 use kube::api::{Api, Patch, PatchParams};
 use parking_lot::Mutex;

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use kijabi_model::field::{FieldError, Reason, go_quoted};
 use serde_json::{Number, Value};
 
 use super::field_path::{Errors, FieldPath, PathSegment};
 use super::format;
 use super::schema::{Additional, Bound, List, Schema, Type};
-use crate::field::{FieldError, Reason, go_quoted};
 use crate::kinds::check::{too_long, too_many};
 
 /// 2^53, from which `f64` cannot represent every integer.

@@ -2,11 +2,11 @@
 //!
 //! Of an object's metadata, a webhook may change only labels and annotations.
 
+use kijabi_model::objectmeta::{annotation_errors, label_errors};
 use serde_json::{Map, Value};
 
 use crate::kinds::client_config::REVIEW_VERSIONS;
 use crate::kinds::look::Look as _;
-use crate::objectmeta::{annotation_errors, label_errors};
 
 /// A CRD's conversion webhook.
 #[derive(Clone, Debug)]

@@ -4,12 +4,12 @@
 
 use std::sync::{Arc, OnceLock};
 
+use kijabi_model::codec::excerpt::Fields;
 use serde_json::Value;
 
 use super::conversion::Conversion;
 use super::schema::Schema;
 use super::{Column, Custom, Scale, VersionSchema, names, path};
-use crate::codec::excerpt::Fields;
 use crate::kind::{Kind, by_priority};
 use crate::kinds::binding::Binding;
 use crate::kinds::customresourcedefinition::status;

@@ -4,7 +4,7 @@
 
 use std::fmt::Write as _;
 
-use crate::field::FieldError;
+use kijabi_model::field::FieldError;
 
 /// The most errors that one validation reports.
 // Differs from Kubernetes: further errors of the same object are not reported.

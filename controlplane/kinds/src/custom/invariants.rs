@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use kijabi_model::field::FieldError;
+use kijabi_model::{codec, name, objectmeta, schema};
 use serde_json::{Map, Value};
 
 use super::field_path::{Errors, FieldPath, PathSegment};
 use super::schema::{List, Schema};
-use crate::field::FieldError;
-use crate::{codec, name, objectmeta, schema};
 
 /// Reports duplicates in lists whose `x-kubernetes-list-type` is `set` or `map`.
 pub(super) fn duplicate_items(schema: &Schema, object: &Value) -> Vec<FieldError> {

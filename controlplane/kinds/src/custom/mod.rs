@@ -19,15 +19,15 @@ mod tests;
 use std::sync::{Arc, OnceLock};
 
 use jiff::Timestamp;
+use kijabi_model::codec::excerpt::Fields;
+use kijabi_model::field::{FieldError, Reason};
+use kijabi_model::objectmeta;
 pub(crate) use kijabi_model::structural::{self as schema, format};
 use serde_json::{Value, json};
 
-use crate::codec::excerpt::Fields;
-use crate::field::{FieldError, Reason};
 use crate::kind::Strategy;
 use crate::kinds::look::{EditFields as _, Look as _, bump_generation_if};
 use crate::kinds::show;
-use crate::objectmeta;
 use conversion::Conversion;
 use path::{Segment, SimplePath};
 use rules::Rules;

@@ -2,12 +2,11 @@
 //!
 //! A null in a non-nullable field counts as absent: it is dropped or replaced by the default.
 
+use kijabi_model::{codec, schema as table};
 use serde_json::Value;
 
 use super::field_path::{FieldPath, PathSegment};
 use super::schema::{Additional, Schema};
-use crate::codec;
-use crate::schema as table;
 
 /// Fields that are never pruned from a resource.
 const META: [&str; 3] = ["apiVersion", "kind", "metadata"];

@@ -8,16 +8,15 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use kijabi_cel::{
+    CALL_MAX, Environment, Fault, Meter, Program, Refusal, Shape, Type, Value as Cel,
+};
+use kijabi_model::field::{FieldError, Reason};
 use serde_json::Value;
 
 use super::field_path::{Errors, FieldPath, PathSegment};
 use super::schema::{Additional, List, Schema};
 pub(crate) use kijabi_model::structural::Rule;
-
-use crate::cel::{
-    CALL_MAX, Environment, Fault, Meter, Program, Refusal, Shape, Type, Value as Cel,
-};
-use crate::field::{FieldError, Reason};
 
 /// The runtime cost budget of all rules for one object.
 const BUDGET: u64 = 10_000_000;

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::{LazyLock, OnceLock};
 
+use kijabi_model::schema::{self, Shape, Type};
+use kijabi_model::version::Level;
 use serde_json::Value;
 
 use super::{GATES, Gate, means};
 use crate::kind::Kind;
 use crate::kinds::look::{EditFields as _, Look as _};
-use crate::schema::{self, Shape, Type};
-use crate::version::Level;
 
 /// A field that has a gate, or leads to one that has. Most writes visit only a few of them.
 struct Branch {

@@ -4,8 +4,9 @@ mod fields;
 
 use std::sync::LazyLock;
 
+use kijabi_model::version::Level;
+
 use crate::kind::Kind;
-use crate::version::Level;
 pub use fields::{drop_fields, level_needed};
 
 /// A row of the table.
@@ -106,7 +107,7 @@ mod tests {
             GATES.iter().flat_map(|gate| gate.items.iter().map(move |it| (gate, it)))
         {
             let (holder, field) = item.rsplit_once('.').unwrap();
-            let is_field = crate::schema::types()
+            let is_field = kijabi_model::schema::types()
                 .iter()
                 .any(|it| means(holder, it.name) && it.own.iter().any(|own| own.name == field));
             assert!(

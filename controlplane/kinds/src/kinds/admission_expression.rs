@@ -1,12 +1,12 @@
 //! Validation of CEL expressions and `matchConditions` in admission policies and webhooks.
 
+use kijabi_cel::{Environment, Program, Type};
+use kijabi_model::field::{FieldError, Reason};
 use serde_json::Value;
 
 use super::check;
 use super::look::{Look, Repeats};
 use crate::admission_env::{CompileError, OptionalVars, compile};
-use crate::cel::{Environment, Program, Type};
-use crate::field::{FieldError, Reason};
 
 const CONDITIONS_MAX: usize = 64;
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::check::one_of;
 use super::look::Look;
-use crate::field::FieldError;
 
 const OPERATIONS: &[&str] = &["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 const SCOPES: &[&str] = &["*", "Cluster", "Namespaced"];

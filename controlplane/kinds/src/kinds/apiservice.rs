@@ -3,13 +3,13 @@
 //! An APIService without a Service is local, and matters only for discovery and its order.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
+use kijabi_model::{name, objectmeta};
 use serde_json::{Value, json};
 
 use super::look::{EditFields, Look};
 use super::{check, show};
-use crate::field::FieldError;
 use crate::kind::Strategy;
-use crate::{name, objectmeta};
 
 const STATUSES: &[&str] = &["True", "False", "Unknown"];
 

@@ -1,10 +1,10 @@
 //! Validation of a Binding, the request that assigns a pod to a node. It is never stored.
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::check;
 use super::look::Look;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The strategy for Bindings.

@@ -5,12 +5,12 @@
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use kijabi_model::field::{FieldError, Reason};
+use kijabi_model::name as text;
 use serde_json::Value;
 
 use super::equality::changed;
 use super::look::{Look, same};
-use crate::field::{FieldError, Reason};
-use crate::name as text;
 
 pub(crate) const NOT_NEGATIVE: &str = "must be greater than or equal to 0";
 pub(crate) const IMMUTABLE: &str = "field is immutable";

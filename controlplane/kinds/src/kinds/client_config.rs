@@ -2,12 +2,12 @@
 //!
 //! URLs are split as in Go, so that the same ones are rejected.
 
+use kijabi_model::field::{FieldError, go_quoted};
+use kijabi_model::name;
 use serde_json::Value;
 
 use super::check;
 use super::look::{Look, Repeats};
-use crate::field::{FieldError, go_quoted};
-use crate::name;
 
 /// The supported versions of AdmissionReview and ConversionReview.
 pub const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use kijabi_credentials::pod_certificate::{Certificate, blocks};
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::certificatesigningrequest::signer_name;
 use super::look::Look as _;
 use super::{check, show};
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 const BUNDLE_BYTES_MAX: usize = 1 << 20;

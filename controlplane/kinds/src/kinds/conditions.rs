@@ -1,11 +1,11 @@
 //! Validation of standard conditions (`metav1.Condition`).
 
+use kijabi_model::field::FieldError;
+use kijabi_model::name;
 use serde_json::Value;
 
 use super::check;
 use super::look::{Look, Repeats};
-use crate::field::FieldError;
-use crate::name;
 
 const REASON_BYTES_MAX: usize = 1024;
 const MESSAGE_BYTES_MAX: usize = 32 * 1024;

@@ -2,13 +2,13 @@
 //! `binaryData`.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::check;
 use super::equality::changed;
 use super::look::Look;
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The most bytes that the values of a ConfigMap or Secret may have together.

@@ -4,6 +4,7 @@
 
 use jiff::Timestamp;
 use kijabi_model::cron;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
@@ -11,7 +12,6 @@ use super::job;
 use super::look::{EditFields, Look, bump_generation_for};
 use super::pod::{defaults, warning};
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// Longest name: the jobs' names add eleven characters to it.

@@ -1,6 +1,7 @@
 //! Strategies for storage.k8s.io/v1 CSIDriver, CSINode and CSIStorageCapacity.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
@@ -8,7 +9,6 @@ use super::look::{EditFields, Look, Repeats, bump_generation_for, same};
 use super::pod::resources::amount;
 use super::pod::volume_check::driver_name;
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 const NODE_ID_MAX: usize = 256;

@@ -3,6 +3,7 @@
 //! Older clients expect a deprecated annotation that counts changes of the template.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
@@ -13,7 +14,6 @@ use super::look::{EditFields, Look, bump_generation_for};
 use super::pod::{defaults, warning};
 use super::show;
 use super::template::{self, Owner};
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";

@@ -3,6 +3,7 @@
 //! The generation is also incremented when annotations change.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
@@ -12,7 +13,6 @@ use super::look::{EditFields, Look, bump_generation_if};
 use super::pod::{defaults, warning};
 use super::show;
 use super::template::{self, Owner};
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The strategy for Deployments.

@@ -3,13 +3,13 @@
 //! The generation is incremented when the labels or anything outside the metadata change.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::check;
 use super::equality;
 use super::look::{EditFields, Look, Repeats, bump_generation_if};
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 const ENDPOINTS_MAX: usize = 1000;
@@ -147,7 +147,7 @@ fn validate_fqdn(path: &str, value: &str) -> Vec<FieldError> {
         return vec![FieldError::required(path, "")];
     }
     let name = value.strip_suffix('.').unwrap_or(value);
-    let texts = crate::name::dns1123_subdomain(name);
+    let texts = kijabi_model::name::dns1123_subdomain(name);
     if !texts.is_empty() {
         return vec![check::invalid(path, name, &texts.join(","))];
     }
@@ -156,7 +156,7 @@ fn validate_fqdn(path: &str, value: &str) -> Vec<FieldError> {
         return vec![check::invalid(path, name, detail)];
     }
     for label in name.split('.') {
-        let texts = crate::name::dns1123_label(label);
+        let texts = kijabi_model::name::dns1123_label(label);
         if !texts.is_empty() {
             return vec![check::invalid(path, label, &texts.join(","))];
         }
@@ -180,7 +180,7 @@ fn validate_hints(path: &str, hints: &Value) -> Vec<FieldError> {
             if repeats.at(index) {
                 errors.push(FieldError::duplicate(path, &name.into()));
             } else if list == "forZones" {
-                errors.extend(check::texts(&path, name, crate::name::label_value(name)));
+                errors.extend(check::texts(&path, name, kijabi_model::name::label_value(name)));
             } else {
                 errors.extend(check::dns_subdomain(&path, name));
             }

@@ -3,12 +3,12 @@
 //! Both are stored as core/v1. The newer API only renames fields and validates more strictly.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
 use super::look::{EditFields, Look};
 use super::show::{self, UNKNOWN, or};
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The strategy for core/v1 Events.

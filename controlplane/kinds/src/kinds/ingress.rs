@@ -1,12 +1,12 @@
 //! Validation and table rows for networking.k8s.io/v1 Ingress.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
 use super::look::{EditFields, Look, bump_generation_for};
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The strategy for Ingresses.
@@ -132,7 +132,7 @@ pub(super) fn typed_reference(reference: &Value, path: &str) -> Vec<FieldError> 
 
 fn validate_host_name(path: &str, host: &str) -> Vec<FieldError> {
     if host.contains('*') {
-        return check::texts(path, host, crate::name::wildcard_dns1123_subdomain(host));
+        return check::texts(path, host, kijabi_model::name::wildcard_dns1123_subdomain(host));
     }
     check::dns_subdomain(path, host)
 }
@@ -226,7 +226,7 @@ fn validate_backend(one: &Value, path: &str) -> Vec<FieldError> {
         ("", 0) => errors.push(FieldError::required(at, "port name or number is required")),
         ("", number) => errors.extend(check::port(&format!("{at}.number"), number)),
         (name, 0) => {
-            let texts = crate::name::port_name(name);
+            let texts = kijabi_model::name::port_name(name);
             errors.extend(check::texts(&format!("{at}.name"), name, texts));
         }
         _ => errors.push(check::invalid(path, "", "cannot set both port name & port number")),

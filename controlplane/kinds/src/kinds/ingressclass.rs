@@ -2,12 +2,12 @@
 //! immutable.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::check;
 use super::look::{EditFields, Look, bump_generation_for};
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 const CONTROLLER_BYTES_MAX: usize = 250;

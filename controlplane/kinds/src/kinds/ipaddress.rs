@@ -3,14 +3,14 @@
 use std::net::IpAddr;
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
+use kijabi_model::{name, objectmeta};
 use serde_json::{Value, json};
 
 use super::look::{EditFields, Look};
 use super::table::{AGE, NAME, text};
 use super::{check, show};
-use crate::field::FieldError;
 use crate::kind::{Column, Strategy};
-use crate::{name, objectmeta};
 
 pub(crate) const IP_ADDRESS: &[Column] =
     &[NAME, text("ParentRef", "The object that has the address."), AGE];

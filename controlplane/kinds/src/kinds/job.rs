@@ -3,6 +3,7 @@
 //! The selector and its labels are generated from the UID, which the server must set first.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
@@ -13,7 +14,6 @@ use super::jobstatus::{self, has_condition};
 use super::look::{EditFields, Look, bump_generation_for};
 use super::pod::{self, defaults};
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
@@ -214,7 +214,7 @@ fn validate_job(object: &Value) -> Vec<FieldError> {
     if spec.text("completionMode") == "Indexed" && spec.int("completions") > 0 {
         let name = object["metadata"].text("name");
         let hostname = format!("{name}-{}", spec.int("completions") - 1);
-        if !crate::name::dns1123_label(&hostname).is_empty() {
+        if !kijabi_model::name::dns1123_label(&hostname).is_empty() {
             let detail = format!("will not able to create pod with invalid DNS label: {hostname}");
             errors.push(check::invalid("metadata.name", name, &detail));
         }
@@ -277,7 +277,7 @@ fn generate_selector(object: &mut Value) {
     // Only a Job whose labels are those of its template gets them too.
     let shares_labels = object["metadata"]["labels"]
         == object["spec"]["template"]["metadata"]["labels"]
-        && crate::name::label_value(object["metadata"].text("name")).is_empty();
+        && kijabi_model::name::label_value(object["metadata"].text("name")).is_empty();
     for (key, field) in GENERATED_LABELS {
         let value = object.get_or_null("metadata").text(field).to_owned();
         let spec = object.child("spec");

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use kijabi_model::field::{FieldError, Reason};
 use serde_json::{Value, json};
 
 use super::check;
 use super::look::{Look, Repeats};
-use crate::field::{FieldError, Reason};
 
 const RULES_MAX: usize = 20;
 const EXIT_CODES_MAX: usize = 255;

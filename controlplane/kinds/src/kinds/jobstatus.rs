@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::look::Look;
 use super::{check, jobpolicy, show, template};
-use crate::field::FieldError;
 
 const CONDITIONS: &str = "status.conditions";
 

@@ -1,12 +1,12 @@
 //! Validation and table rows for coordination.k8s.io/v1 Lease. An update may create one.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::check;
 use super::look::Look;
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The strategy for Leases.

@@ -3,6 +3,8 @@
 //! For containers, a missing `default` or `defaultRequest` is derived from `max` and `min`.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
+use kijabi_model::quantity::Quantity;
 use serde_json::{Map, Value};
 
 use super::check;
@@ -10,9 +12,7 @@ use super::look::{EditFields, Look, Repeats};
 use super::pod::resource_check::{container_resource, may_overcommit, resource_name};
 use super::pod::resources::{amount, round_lists};
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
-use crate::quantity::Quantity;
 
 const FIELDS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
 

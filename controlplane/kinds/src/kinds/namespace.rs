@@ -3,6 +3,7 @@
 //! `spec.finalizers` changes only through `/finalize`: see [`prepare_finalize`].
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
@@ -10,7 +11,6 @@ use super::look::{EditFields, Look};
 use super::show;
 #[doc(hidden)]
 pub use crate::compat::prepare_deletion;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The finalizer that keeps a namespace until it is empty.

@@ -4,12 +4,12 @@
 
 use ipnet::IpNet;
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::check;
 use super::look::{EditFields, Look, bump_generation_for};
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The strategy for NetworkPolicies.

@@ -5,13 +5,13 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::check;
 use super::look::{EditFields, Look, Repeats, same};
 use super::pod::resources::round_lists;
 use super::show::{self, NONE, UNKNOWN, or};
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The strategy for Nodes.
@@ -246,7 +246,7 @@ fn validate_taints(spec: &Value) -> Vec<FieldError> {
         errors.extend(check::texts(
             &format!("{path}.value"),
             value,
-            crate::name::label_value(value),
+            kijabi_model::name::label_value(value),
         ));
         errors.extend(effect(&format!("{path}.effect"), taint.text("effect"), false));
         if repeats.at(index) {

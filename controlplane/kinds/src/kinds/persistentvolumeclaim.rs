@@ -4,6 +4,7 @@
 //! The spec is mostly immutable, but a claim can be resized, and given a class if it has none.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
@@ -12,9 +13,8 @@ use super::golang;
 use super::look::{EditFields, Look};
 use super::pod::resources::{amount, round_lists, round_up};
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
-pub(crate) use crate::well_known::STORAGE_CLASS as CLASS_NOTE;
+pub(crate) use kijabi_model::well_known::STORAGE_CLASS as CLASS_NOTE;
 
 pub(crate) const MODES_SORTED: &[&str] = &["Block", "Filesystem"];
 const ACCESS_MODES: &[(&str, &str)] = &[

@@ -2,6 +2,7 @@
 //! are mutually exclusive.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
@@ -9,7 +10,6 @@ use super::golang;
 use super::look::{EditFields, Look, bump_generation_for};
 use super::show;
 use super::template;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The strategy for PodDisruptionBudgets.

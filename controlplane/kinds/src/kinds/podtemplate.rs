@@ -2,12 +2,12 @@
 //! and no `spec`.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::look::{EditFields, Look, bump_generation_for};
 use super::pod::{self, defaults};
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The strategy for PodTemplates.

@@ -3,12 +3,12 @@
 //! The two `system-` classes must keep their fixed values.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::check;
 use super::look::{EditFields, Look};
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 const USER_VALUE_MAX: i64 = 1_000_000_000;

@@ -3,13 +3,13 @@
 //! `roleRef` is immutable, so a binding must be recreated to change it.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::check;
 use super::golang;
 use super::look::{EditFields, Look, same};
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 const GROUP: &str = "rbac.authorization.k8s.io";

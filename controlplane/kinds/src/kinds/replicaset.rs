@@ -3,6 +3,7 @@
 //! A status update is rejected if its replica counts are inconsistent.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
@@ -10,7 +11,6 @@ use super::look::{EditFields, Look, bump_generation_for};
 use super::pod::{defaults, warning};
 use super::show;
 use super::template::{self, Owner};
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The strategy for ReplicaSets.

@@ -3,6 +3,7 @@
 //! The selector is a plain map, and defaults to the template's labels.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
@@ -10,7 +11,6 @@ use super::look::{EditFields, Look, bump_generation_for};
 use super::pod::{self, defaults, warning};
 use super::show;
 use super::template;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The strategy for ReplicationControllers.

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
@@ -11,7 +12,6 @@ use super::look::{EditFields, Look};
 use super::pod::resource_check;
 use super::pod::resources::round_lists;
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The strategy for ResourceQuotas.

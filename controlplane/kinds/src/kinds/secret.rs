@@ -5,13 +5,13 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::check;
 use super::configmap::{DATA_BYTES_MAX, decoded_length, validate_immutable};
 use super::look::{EditFields, Look};
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The strategy for Secrets.

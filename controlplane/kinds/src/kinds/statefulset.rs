@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
@@ -16,7 +17,6 @@ use super::persistentvolumeclaim::{claim_spec, default_claim_spec};
 use super::pod::{defaults, warning};
 use super::show;
 use super::template::{self, Owner};
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// Fields of the spec that an update may change.

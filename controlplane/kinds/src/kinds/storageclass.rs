@@ -3,12 +3,12 @@
 //! `parameters`, `provisioner`, `reclaimPolicy` and `volumeBindingMode` are immutable.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::check;
 use super::look::{EditFields, Look, Repeats};
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 const PARAMETERS_MAX: usize = 512;
@@ -103,7 +103,7 @@ pub(crate) fn provisioner(name: &str, path: &str) -> Vec<FieldError> {
     if name.is_empty() {
         return vec![FieldError::required(path, "")];
     }
-    check::texts(path, name, crate::name::label_key(&name.to_lowercase()))
+    check::texts(path, name, kijabi_model::name::label_key(&name.to_lowercase()))
 }
 
 /// Validates the driver's `parameters`.

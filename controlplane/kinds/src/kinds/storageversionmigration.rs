@@ -1,14 +1,14 @@
 //! StorageVersionMigrations: requests to write all objects of a resource again.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
+use kijabi_model::name;
 use serde_json::{Value, json};
 
 use super::conditions::{self, is_true};
 use super::look::{EditFields as _, Look as _};
 use super::{check, show};
-use crate::field::FieldError;
 use crate::kind::Strategy;
-use crate::name;
 
 #[derive(Debug)]
 pub(crate) struct StorageVersionMigration;

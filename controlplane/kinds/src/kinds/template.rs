@@ -2,12 +2,12 @@
 //!
 //! An absent selector matches nothing and an empty one everything, and they get different errors.
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::check;
 use super::look::{Look, same};
 use super::pod;
-use crate::field::FieldError;
 
 /// The workload kind, on which a few messages depend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

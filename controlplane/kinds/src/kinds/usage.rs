@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use kijabi_model::quantity::Quantity;
 use serde_json::Value;
 
 use super::look::Look;
 use super::show;
 use crate::kind::Strategy;
-use crate::quantity::Quantity;
 
 /// The strategy for NodeMetrics.
 #[derive(Debug)]

@@ -3,6 +3,7 @@
 //! The spec is immutable: a volume that moves gets a new attachment.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::check;
@@ -10,7 +11,6 @@ use super::look::{EditFields, Look};
 use super::persistentvolume::inline_spec;
 use super::pod::volume_check::driver_name;
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 const METADATA_BYTES_MAX: usize = 256 * 1024;

@@ -1,12 +1,12 @@
 //! Validation and table rows for storage.k8s.io/v1 VolumeAttributesClass.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::look::{Look, same};
 use super::show;
 use super::storageclass::{parameters, provisioner};
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The strategy for VolumeAttributesClasses.

@@ -4,14 +4,14 @@
 //! A newer rule applies to an update only if the old object already satisfied it.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
+use kijabi_model::name;
 use serde_json::{Value, json};
 
 use super::admission_expression::match_conditions;
 use super::look::{EditFields, Look, Repeats, bump_generation_for};
 use super::{admission_rule, check, client_config, show};
-use crate::field::FieldError;
 use crate::kind::Strategy;
-use crate::name;
 
 const NO_SIDE_EFFECTS: &[&str] = &["None", "NoneOnDryRun"];
 const SIDE_EFFECTS: &[&str] = &["None", "NoneOnDryRun", "Some", "Unknown"];

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeSet;
 
+use kijabi_model::schema::{self, Element, Field, ListKind, Shape, Type};
 use serde_json::{Map, Value, json};
 
 use super::{Definition, Served, Style, descriptions};
-use crate::schema::{self, Element, Field, ListKind, Shape, Type};
 
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 const CRD: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1";

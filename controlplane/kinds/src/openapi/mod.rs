@@ -9,13 +9,13 @@ mod descriptions;
 mod gnostic;
 mod paths;
 
+use kijabi_model::schema::{self, Type};
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha512};
 
 pub use gnostic::encode as v2_protobuf;
 
 use crate::kind::Kind;
-use crate::schema::{self, Type};
 use definitions::Definitions;
 
 /// What clients write in `Accept` to get the protobuf form of the v2 document.

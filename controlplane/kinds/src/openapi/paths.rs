@@ -95,7 +95,7 @@ impl Writer<'_, '_> {
                 self.definitions.resource(self.served).0
             };
         }
-        match crate::schema::type_of_kind(group, version, kind) {
+        match kijabi_model::schema::type_of_kind(group, version, kind) {
             Some(found) => self.definitions.known(found),
             _ => json!({ "type": "string" }),
         }

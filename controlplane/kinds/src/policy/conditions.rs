@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use kijabi_cel::{Type, Value};
 use serde_json::Value as Json;
 
 use super::evaluation::{BUDGET_EXCEEDED, BudgetExceeded, Evaluation, Expression, Subject};
 use crate::admission_env::OptionalVars;
-use crate::cel::{Type, Value};
 use crate::kinds::look::Look as _;
 
 /// The cost budget of one policy's or webhook's conditions.

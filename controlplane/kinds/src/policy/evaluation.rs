@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt::Display;
 use std::sync::Arc;
 
-use serde_json::Value as Json;
-
-use crate::admission_env::{compile, variable_type};
-use crate::cel::{
+use kijabi_cel::{
     Access, Authorizer, CALL_MAX, Environment, Fault, Key, Map, Meter, Outcome, Program, Question,
     Scope, Type, Value,
 };
+use serde_json::Value as Json;
+
+use crate::admission_env::{compile, variable_type};
 
 /// The limit on the combined expression depth of variables that refer to each other.
 const DEPTH_MAX: usize = 250;

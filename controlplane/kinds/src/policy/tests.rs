@@ -1,9 +1,9 @@
 //! Tests of whole policies against single requests.
 
+use kijabi_cel::{Authorizer, Decision, Question};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::cel::{Authorizer, Decision, Question};
 
 /// An authorizer that allows all reads.
 #[derive(Debug)]

@@ -4,14 +4,14 @@
 
 use std::collections::BTreeSet;
 
+use kijabi_cel::{Environment, Shape, Type};
+use kijabi_model::schema::type_of_kind;
 use serde_json::Value as Json;
 
 use crate::admission_env::{self, OptionalVars, add_variable, variable_type};
 use crate::catalogue;
-use crate::cel::{Environment, Shape, Type};
 use crate::custom::schema::Schema;
 use crate::kinds::look::Look as _;
-use crate::schema::type_of_kind;
 
 /// The most kinds that are checked for one rule.
 const KINDS_MAX: usize = 10;

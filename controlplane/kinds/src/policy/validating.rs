@@ -1,6 +1,7 @@
 //! Compiles and evaluates a ValidatingAdmissionPolicy, giving denials and audit annotations. The
 //! caller applies the binding's `validationActions`.
 
+use kijabi_cel::{Environment, Type, Value};
 use serde_json::Value as Json;
 
 use super::conditions::Conditions;
@@ -8,7 +9,6 @@ use super::evaluation::{
     BUDGET_EXCEEDED, BudgetExceeded, Evaluation, Expression, Subject, Variables,
 };
 use crate::admission_env::{OptionalVars, add_variable};
-use crate::cel::{Environment, Type, Value};
 use crate::kinds::look::Look as _;
 
 /// The cost budget of a policy for each binding and parameter.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Limited};
-use kijabi_common::duration;
+use kijabi_duration as duration;
 use serde_json::{Value, json};
 
 use crate::config::ExtenderSpec;

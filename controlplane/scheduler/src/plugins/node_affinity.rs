@@ -2,10 +2,11 @@
 //!
 //! If the affinity lists nodes by name, all other nodes are rejected with a separate message.
 
+use kijabi_client::node_selector::NodeSelector;
+
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, Score, View, normalize_to_highest};
 use crate::pod::{PodInfo, required_nodes};
-use crate::selector::NodeSelector;
 
 struct NodeAffinity {
     names: Option<Vec<String>>,

@@ -1,7 +1,7 @@
 //! NodeUnschedulable: rejects cordoned nodes, unless the pod tolerates the taint
 //! `node.kubernetes.io/unschedulable`, as DaemonSet pods do.
 
-use kijabi_client::well_known::UNSCHEDULABLE as TAINT;
+use kijabi_model::well_known::UNSCHEDULABLE as TAINT;
 
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, View};

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, TopologySelectorTerm};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kijabi_client::Key;
+use kijabi_client::node_selector::Labels;
 use kijabi_client::quantity::whole;
 use kijabi_client::volumes::{
     NO_PROVISIONER, Place, Search, WAIT_FOR_FIRST_CONSUMER, best_match, class_of_claim,
@@ -21,7 +22,6 @@ use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, SCORE_MAX, Score, View};
 use crate::node::Node;
 use crate::pod::PodInfo;
-use crate::selector::Labels;
 use crate::storage::{Reserved, Storage};
 
 /// An unbound `WaitForFirstConsumer` claim.

@@ -12,12 +12,13 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kijabi_client::node_selector::Labels;
+
 use self::tags::{Tag, TagIndex, tags_of};
 use crate::affinity::{Namespaces, PodSelector, Rule, Term};
 use crate::limits;
 use crate::node::{Node, Slot};
 use crate::pod::PodInfo;
-use crate::selector::Labels;
 use crate::topology::{DomainCounts, Partition, Topology, add_count};
 
 /// Which pods to count.

@@ -168,7 +168,7 @@ impl Args {
             require((0..=10).contains(&point.score), "score: not in valid range [0-10]")?;
         }
         if let Some(text) = &self.binding_timeout {
-            kijabi_common::duration::parse(text).map_err(|why| format!("bindingTimeout: {why}"))?;
+            kijabi_duration::parse(text).map_err(|why| format!("bindingTimeout: {why}"))?;
         }
         for one in &self.default_constraints {
             require(
@@ -191,7 +191,7 @@ impl Args {
 
     /// How long after its allocation a device may take to meet its binding conditions.
     pub(crate) fn binding_timeout(&self) -> Duration {
-        let given = self.binding_timeout.as_deref().map(kijabi_common::duration::parse);
+        let given = self.binding_timeout.as_deref().map(kijabi_duration::parse);
         given.and_then(Result::ok).unwrap_or(Duration::from_secs(600))
     }
 

@@ -2,7 +2,7 @@
 
 use anyhow::{anyhow, bail};
 use kijabi_kinds::gates;
-use kijabi_kinds::version::Level;
+use kijabi_model::version::Level;
 
 use super::table::boolean;
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use kijabi_client::well_known::CONTROL_PLANE;
+use kijabi_model::well_known::CONTROL_PLANE;
 use serde_json::Value;
 
 use crate::backup::cluster::node_marks;

@@ -31,7 +31,7 @@ pub(super) fn carry(ledger: &mut Ledger, machine: &mut Machine, server: &Path) {
     }
     if let Some(schedule) = ledger.take::<String>(CRON, "backup-every") {
         match mean_interval(&schedule) {
-            Some(every) => machine.backup_every = kijabi_common::duration::format(every),
+            Some(every) => machine.backup_every = kijabi_duration::format(every),
             None => {
                 ledger.refuse(CRON, "it gives no interval; give --backup-dir and --backup-every");
             }

@@ -1,7 +1,7 @@
 //! Migrates the settings found only in the old cluster's objects: its version, kubeadm's
 //! configuration, and taints.
 
-use kijabi_client::well_known::CONTROL_PLANE;
+use kijabi_model::well_known::CONTROL_PLANE;
 use kijabi_server::backup::Import;
 use serde_json::Value;
 

@@ -19,7 +19,7 @@ use futures::future::join_all;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
-use kijabi_kinds::version::Level;
+use kijabi_model::version::Level;
 use kube::api::ListParams;
 use kube::config::AuthInfo;
 use kube::{Api, Client, ResourceExt as _};

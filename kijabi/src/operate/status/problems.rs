@@ -6,7 +6,7 @@ use std::path::Path;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::{clock, ip};
-use kijabi_kinds::version::Level;
+use kijabi_model::version::Level;
 use kube::ResourceExt as _;
 
 use super::problem::Severity::{self, Critical, Warning};

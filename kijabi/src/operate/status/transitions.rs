@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use futures::future::join_all;
-use kijabi_kinds::version::Level;
+use kijabi_model::version::Level;
 
 use super::{ApiServer, Kind, Problem, Report, Severity};
 use crate::machine::address_state::OtherSide;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Node;
-use kijabi_client::well_known::CONTROL_PLANE;
+use kijabi_model::well_known::CONTROL_PLANE;
 use kube::ResourceExt as _;
 
 use crate::cluster::skew;

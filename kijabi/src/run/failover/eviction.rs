@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Toleration};
-use kijabi_client::well_known::UNREACHABLE;
+use kijabi_model::well_known::UNREACHABLE;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, Preconditions};
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::json;

@@ -9,7 +9,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use kijabi_bucket::Folder;
-use kijabi_store_base::tasks;
+use kijabi_common::tasks;
 
 use super::database::Plan;
 use super::moment::{Progress, Target};

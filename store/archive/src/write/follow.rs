@@ -11,10 +11,10 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use kijabi_common::clock::{self, Instant};
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_proto::standby::Lease;
 use kijabi_source::{self as source, Head, Link, Revisions};
-use kijabi_store_base::clock::{self, Instant};
-use kijabi_store_base::tasks::{self, Shutdown};
 use tokio::sync::mpsc;
 use tokio::time::Interval;
 

@@ -5,8 +5,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_store_base::clock;
-use kijabi_store_base::metrics::register;
+use kijabi_common::clock;
+use kijabi_common::metrics::register;
 use parking_lot::Mutex;
 use prometheus::{Gauge, IntGauge, Registry};
 

@@ -19,11 +19,11 @@ use anyhow::{Context as _, anyhow, ensure};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use kijabi_bucket::Folder;
+use kijabi_common::backoff::{Backoff, Retries};
+use kijabi_common::clock::{self, Instant};
+use kijabi_common::rng;
+use kijabi_common::tasks::Shutdown;
 use kijabi_source::{Head, Link, Revisions};
-use kijabi_store_base::backoff::{Backoff, Retries};
-use kijabi_store_base::clock::{self, Instant};
-use kijabi_store_base::rng;
-use kijabi_store_base::tasks::Shutdown;
 use kijabi_store_flags::StoreFlags;
 use parking_lot::Mutex;
 

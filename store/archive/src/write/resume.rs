@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use kijabi_common::rng;
 use kijabi_source::{Batch, Head, Link, Revisions, revision_of};
-use kijabi_store_base::rng;
 
 use crate::format::{Header, Mark, Segment, fingerprint_of};
 use crate::index::Index;

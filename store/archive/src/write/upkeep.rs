@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use kijabi_store_base::backoff::Backoff;
-use kijabi_store_base::clock;
+use kijabi_common::backoff::Backoff;
+use kijabi_common::clock;
 
 use super::metrics::Task;
 use super::{Archiver, Written};

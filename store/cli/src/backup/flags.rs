@@ -212,7 +212,7 @@ pub struct Export {
 /// Parses the window of an archive.
 pub fn keep(text: &str) -> Result<Duration, String> {
     // A bare number would be seconds, and a user may mean files or days.
-    let keep = kijabi_common::duration::parse(text).ok().filter(|it| it.as_secs() > 0);
+    let keep = kijabi_duration::parse(text).ok().filter(|it| it.as_secs() > 0);
     keep.ok_or_else(|| "give a time such as 30m or 168h".to_owned())
 }
 

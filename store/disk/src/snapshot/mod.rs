@@ -56,7 +56,7 @@ impl StateHome {
     pub fn scratch(&self) -> io::Result<std::fs::File> {
         use std::os::unix::fs::OpenOptionsExt as _;
 
-        let path = self.dir.join(format!("scratch-{}", kijabi_store_base::rng::positive_i64()));
+        let path = self.dir.join(format!("scratch-{}", kijabi_common::rng::positive_i64()));
         let mut options = std::fs::OpenOptions::new();
         let file = options.read(true).write(true).create_new(true).mode(0o600).open(&path)?;
         std::fs::remove_file(&path)?;
@@ -65,7 +65,7 @@ impl StateHome {
 
     /// Returns a fresh staging path for an incoming state.
     pub fn stage(&self) -> Result<PathBuf, StateError> {
-        let path = self.dir.join(format!("state-{}", kijabi_store_base::rng::positive_i64()));
+        let path = self.dir.join(format!("state-{}", kijabi_common::rng::positive_i64()));
         remove(&path)?;
         Ok(path)
     }
@@ -73,7 +73,7 @@ impl StateHome {
     /// Receives and verifies a snapshot into a new directory, with durable SST files. The directory
     /// is deleted on drop or at the next start; only an installed copy persists.
     pub fn receive(&self, reader: &mut dyn io::Read) -> Result<Checkpoint, StreamError> {
-        let number = kijabi_store_base::rng::positive_i64();
+        let number = kijabi_common::rng::positive_i64();
         let path = self.dir.join(format!("checkpoint-received-{number}"));
         remove(&path)?;
         let received = Checkpoint { path };

@@ -66,7 +66,7 @@ pub(crate) fn create(
     let path = dir.join(file_name(sequence));
     let failed = |error| WalError::io(&path, error);
     let mut nonce = [0; 8];
-    kijabi_store_base::rng::fill(&mut nonce);
+    kijabi_common::rng::fill(&mut nonce);
     let nonce = u64::from_le_bytes(nonce);
     let salt = frame::salt(sequence, nonce);
     let mut bytes = Vec::new();

@@ -201,7 +201,7 @@ impl Writer {
     }
 
     fn sync(&mut self, segment: &Segment) -> Result<(), WalError> {
-        let started = kijabi_store_base::clock::now();
+        let started = kijabi_common::clock::now();
         segment.file.sync_data().map_err(|error| WalError::io(&segment.path, error))?;
         (self.durable, self.last_synced) = (self.offset, self.last_written);
         let latency = started.elapsed();

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use futures::StreamExt as _;
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::watch_client::WatchClient;
 use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
-use kijabi_store_base::tasks::{self, Shutdown};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tonic::metadata::MetadataMap;

@@ -14,11 +14,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures::Stream;
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
 use kijabi_proto::etcdserverpb::watch_server::Watch;
 use kijabi_server::status::EtcdError;
-use kijabi_store_base::tasks::{self, Shutdown};
 use tonic::{Request, Response, Status, Streaming};
 
 pub(crate) use hub::Hub;

@@ -241,8 +241,7 @@ impl NewMember {
         config.check_bootstrap().map_err(BackupError::Settings)?;
         // A multi-member restore of the same data always gets the same cluster id. Seconds advance
         // faster than elections, so the term never decreases for that id.
-        let seconds =
-            if members.len() > 1 { kijabi_store_base::clock::wall_ms() / 1000 } else { 0 };
+        let seconds = if members.len() > 1 { kijabi_common::clock::wall_ms() / 1000 } else { 0 };
         let vote_term = term.max(Term(seconds));
         Ok(Bootstrap { identity: identity::for_initial_member(&config), members, term, vote_term })
     }
@@ -318,7 +317,7 @@ fn fingerprint(
     members: usize,
 ) -> Result<String, BackupError> {
     if members == 1 {
-        return Ok(kijabi_store_base::rng::positive_i64().to_string());
+        return Ok(kijabi_common::rng::positive_i64().to_string());
     }
     let tables = &Table::ALL[usize::from(keys.is_some())..];
     let (mut hash, view) = (keys.unwrap_or_else(Sha256::new), state.view());

@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kijabi_common::clock;
+use kijabi_common::tasks::Shutdown;
 use kijabi_disk::fault::Kind;
 use kijabi_disk::snapshot::StateHome;
 use kijabi_disk::state::State;
@@ -20,8 +22,6 @@ use kijabi_proto::command::command::Request;
 use kijabi_proto::command::{Batch, Command};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::mvccpb::KeyValue;
-use kijabi_store_base::clock;
-use kijabi_store_base::tasks::Shutdown;
 use prost::Message as _;
 
 use super::stopped::StoppedMember;
@@ -81,7 +81,7 @@ pub fn salvage(
     let scratch = tempfile::tempdir_in(&parent).map_err(BackupError::io(&parent))?;
     let (home, state) = StateHome::load(&scratch.path().join("state"))?;
     let mut copy = Salvager { from: &damaged, to: Arc::new(state), marker: [0; 32] };
-    kijabi_store_base::rng::fill(&mut copy.marker);
+    kijabi_common::rng::fill(&mut copy.marker);
     [Table::Meta, Table::Lease, Table::Cluster]
         .into_iter()
         .try_for_each(|it| copy.copy_table(it))?;

@@ -4,13 +4,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kijabi_common::clock;
 use kijabi_disk::lock::DataDir;
 use kijabi_disk::snapshot::StateHome;
 use kijabi_disk::state::State;
 use kijabi_disk::wal::{self, LogEntry, WalOptions};
 use kijabi_machine::{Machine, Settings};
 use kijabi_proto::command::Batch;
-use kijabi_store_base::clock;
 
 use super::BackupError;
 use crate::base::identity;

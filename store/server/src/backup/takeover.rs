@@ -91,8 +91,7 @@ impl EtcdMember {
         let LogReport { lineage, member_id, last, .. } = self.log;
         // etcd's restore resets the term, and clients reject a cluster whose term decreases under
         // the same id.
-        let new_id =
-            lineage.restored.map(|_| kijabi_store_base::rng::positive_i64().unsigned_abs());
+        let new_id = lineage.restored.map(|_| kijabi_common::rng::positive_i64().unsigned_abs());
         let cluster_id = new_id.unwrap_or(lineage.cluster_id);
         let origin = Origin { lineage, last, cluster_id };
         let history = HistoryId::generate(Some(origin));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use kijabi_store_base::clock::{self, Instant};
+use kijabi_common::clock::{self, Instant};
 use tokio::sync::{Notify, watch};
 
 use super::ids::{MemberId, Term};

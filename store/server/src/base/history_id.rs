@@ -112,7 +112,7 @@ impl fmt::Display for HistoryId {
 }
 
 fn random_id() -> u64 {
-    kijabi_store_base::rng::positive_i64().unsigned_abs()
+    kijabi_common::rng::positive_i64().unsigned_abs()
 }
 
 /// Whether both are known, and unequal.

@@ -8,8 +8,8 @@ use std::ops::{Deref, DerefMut};
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use kijabi_common::clock::{self, Instant};
 use kijabi_machine::{Access, Machine};
-use kijabi_store_base::clock::{self, Instant};
 use parking_lot::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Notify;

@@ -7,8 +7,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kijabi_common::clock::{self, Instant};
 use kijabi_machine::state::{StateError, StateReader, StateView, Table, VisitPair, Wanted};
-use kijabi_store_base::clock::{self, Instant};
 
 use super::sync::{Mutex, RwLock};
 

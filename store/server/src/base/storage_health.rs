@@ -4,8 +4,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use kijabi_common::tasks::Shutdown;
 use kijabi_disk::fault::{Fault, Kind};
-use kijabi_store_base::tasks::Shutdown;
 use parking_lot::Mutex;
 
 /// Election timeouts for which I/O errors must last before they count as damage.

@@ -17,7 +17,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use futures::task::AtomicWaker;
-use kijabi_store_base::tasks::{self, Shutdown};
+use kijabi_common::tasks::{self, Shutdown};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kijabi_store_base::clock;
+use kijabi_common::clock;
 
 use super::check::ClusterState;
 use super::{ChangeResult, Cluster, POLL_INTERVAL};

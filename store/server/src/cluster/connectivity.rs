@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kijabi_store_base::clock::Instant;
+use kijabi_common::clock::Instant;
 
 use super::check::HEALTH_INTERVAL;
 use crate::base::ids::{MemberId, Term};
@@ -98,7 +98,7 @@ mod tests {
     }
 
     fn start() -> Instant {
-        kijabi_store_base::clock::now() + Duration::from_secs(100)
+        kijabi_common::clock::now() + Duration::from_secs(100)
     }
 
     #[test]

@@ -115,7 +115,7 @@ fn parse(text: &str) -> Option<Version> {
 
 /// While this member is the leader, moves the cluster version to its target.
 pub(crate) async fn run(store: Store) {
-    let mut interval = kijabi_store_base::clock::every(INTERVAL);
+    let mut interval = kijabi_common::clock::every(INTERVAL);
     loop {
         interval.tick().await;
         if !store.is_leader() {

@@ -20,9 +20,9 @@ mod voters;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kijabi_common::clock;
+use kijabi_common::tasks::{Shutdown, spawn_until};
 use kijabi_proto::command::MemberAttributes;
-use kijabi_store_base::clock;
-use kijabi_store_base::tasks::{Shutdown, spawn_until};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tonic::Status;

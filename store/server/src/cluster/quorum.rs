@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use kijabi_store_base::clock::{self, Instant};
+use kijabi_common::clock::{self, Instant};
 
 use crate::base::ids::MemberId;
 use crate::replication::consensus::MembershipView;

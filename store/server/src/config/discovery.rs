@@ -1,6 +1,6 @@
 //! Discovers the initial members from DNS SRV records (`--discovery-srv`).
 
-use kijabi_store_base::{clock, tasks};
+use kijabi_common::{clock, tasks};
 
 use super::resolve::{RESOLVE_TIMEOUT, RETRY_INTERVAL, find_equivalent};
 use super::{Config, Options, dns};

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use kijabi_store_base::spelling::nearest;
+use kijabi_common::spelling::nearest;
 use serde_json::Value;
 
 use super::flags::{flag_type, set_flag};
@@ -83,8 +83,7 @@ pub(super) fn read(path: &str, draft: &mut Draft) -> Result<(), String> {
     if size > BYTES_MAX {
         return Err(format!("larger than {BYTES_MAX} bytes"));
     }
-    let text =
-        kijabi_store_base::config_text::read(path).map_err(|error| open_error(path, &error))?;
+    let text = kijabi_common::config_text::read(path).map_err(|error| open_error(path, &error))?;
     let settings = parse(&text)?;
     draft.notice(
         Notice::info("loaded server configuration, other configuration command line flags and environment variables will be ignored if provided")

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
-use kijabi_store_base::tasks;
+use kijabi_common::tasks;
 
 use super::Config;
 use super::values::host_port;
@@ -52,7 +52,7 @@ async fn wait_for_dns(one: &[String], other: &[String]) -> Result<(), String> {
         let unmatched = other.iter().filter(|it| !one.contains(it));
         needed.extend(unmatched.filter_map(|it| hosts(url, it)).flatten());
     }
-    let deadline = kijabi_store_base::clock::now() + RESOLVE_TIMEOUT;
+    let deadline = kijabi_common::clock::now() + RESOLVE_TIMEOUT;
     for host in needed {
         let resolving = async {
             while let Err(error) = tokio::net::lookup_host((host, 0)).await.map(drop) {

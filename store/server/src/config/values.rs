@@ -4,7 +4,7 @@
 //! As in Go, `0x10`, `0b1` and `1_000` are numbers.
 
 // Differs from etcd: negative durations, which Go takes and etcd then misbehaves on, are refused.
-pub(crate) use kijabi_store_base::duration::parse as parse_duration;
+pub(crate) use kijabi_duration::parse as parse_duration;
 
 const SYNTAX: &str = "parse error";
 const RANGE: &str = "value out of range";

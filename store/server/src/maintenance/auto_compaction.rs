@@ -6,10 +6,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use kijabi_common::clock;
 use kijabi_machine::Error as MachineError;
 use kijabi_proto::command::command::Request;
 use kijabi_proto::etcdserverpb as pb;
-use kijabi_store_base::clock;
 
 use crate::base::error::Error;
 use crate::config::AutoCompaction;

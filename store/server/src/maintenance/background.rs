@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kijabi_common::clock;
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_disk::wal::Wal;
 use kijabi_machine::Machine;
-use kijabi_store_base::clock;
-use kijabi_store_base::tasks::{self, Shutdown};
 use tokio::sync::{Notify, watch};
 
 use crate::base::fatal::Fatal;

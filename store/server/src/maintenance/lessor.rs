@@ -8,12 +8,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kijabi_common::tasks;
 use kijabi_machine::{Error as MachineError, LeaseId, Outcome};
 use kijabi_proto::command::command::Request;
 use kijabi_proto::command::{LeaseRenewMany, LeaseRevokeMany};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_store_base::limits::{LEASE_RENEW_BATCHES_IN_FLIGHT_MAX, LEASE_REVOKE_BATCH_MAX};
-use kijabi_store_base::tasks;
 use tokio::sync::{Semaphore, mpsc};
 use tonic::Status;
 
@@ -108,7 +108,7 @@ fn next_action(store: &Store) -> LeaseAction {
 
 /// While this member is the leader, revokes expired leases and checkpoints the lease clock.
 pub(crate) async fn expire(store: Store) {
-    let mut interval = kijabi_store_base::clock::every(INTERVAL);
+    let mut interval = kijabi_common::clock::every(INTERVAL);
     loop {
         interval.tick().await;
         // After a mass expiry, revoke the remaining batches without waiting.

@@ -8,11 +8,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kijabi_common::clock::{self, Instant};
+use kijabi_common::tasks;
 use kijabi_disk::space;
 use kijabi_disk::state::WorkSpace;
 use kijabi_disk::wal::Wal;
-use kijabi_store_base::clock::{self, Instant};
-use kijabi_store_base::tasks;
 
 use crate::base::disk_space::Level;
 use crate::base::ids::{MemberId, Term};

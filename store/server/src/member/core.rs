@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
+use kijabi_common::panics::Panic;
+use kijabi_common::supervisor;
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_disk::wal::Wal;
-use kijabi_store_base::panics::Panic;
-use kijabi_store_base::supervisor;
-use kijabi_store_base::tasks::{self, Shutdown};
 use tokio::sync::{mpsc, watch};
 
 use super::open::OpenedMember;

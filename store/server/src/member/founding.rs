@@ -4,8 +4,8 @@
 //! member with a longer log. The history is named after the first committed batch, whose id is
 //! random: Raft has agreed on it, also among members of earlier versions.
 
+use kijabi_common::tasks;
 use kijabi_disk::wal::Wal;
-use kijabi_store_base::tasks;
 
 use super::history_check::{majority_history, save};
 use crate::base::history_id::{HistoryId, digest};

@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use kijabi_common::tasks;
 use kijabi_disk::lock::DataDir;
-use kijabi_store_base::tasks;
 
 use super::open;
 use super::start_error::StartCause;

@@ -19,10 +19,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kijabi_common::clock;
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_disk::fault::Kind;
 use kijabi_disk::lock::DataDir;
-use kijabi_store_base::clock;
-use kijabi_store_base::tasks::{self, Shutdown};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kijabi_common::clock::{self, Instant};
 use kijabi_disk::lock::{DataDir, warn_if_exposed};
 use kijabi_disk::snapshot::StateHome;
 use kijabi_disk::state::State;
 use kijabi_disk::vfs::{RealVfs, Vfs as _};
 use kijabi_disk::wal::{Wal, WalOptions};
 use kijabi_machine::{Machine, Settings};
-use kijabi_store_base::clock::{self, Instant};
 
 use super::start_error::StartCause;
 use super::{data_dir, founding};

@@ -1,11 +1,11 @@
 //! A member's start as a standby, and what it does outside the state machine when its role changes.
 
+use kijabi_common::tasks;
 use kijabi_disk::snapshot::StateHome;
 use kijabi_machine::standby::RECORD_KEY;
 use kijabi_machine::state::Table;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{Begin, Record, Role};
-use kijabi_store_base::tasks;
 
 use super::data_dir::{self, DirContents};
 use super::repair::PeersFile;

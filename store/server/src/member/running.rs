@@ -6,13 +6,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_disk::fault::Fault;
 use kijabi_disk::lock::DataDir;
 use kijabi_disk::wal::Wal;
 use kijabi_machine::Caller;
 use kijabi_proto::command::MemberAttributes;
 use kijabi_proto::command::command::Request;
-use kijabi_store_base::tasks::{self, Shutdown};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 

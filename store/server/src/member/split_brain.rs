@@ -9,8 +9,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kijabi_common::tasks;
 use kijabi_disk::small;
-use kijabi_store_base::tasks;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kijabi_common::clock::Instant;
 use kijabi_machine::Applied;
 use kijabi_proto::command::{Batch, MemberAttributes};
-use kijabi_store_base::clock::Instant;
 use tokio::sync::{Notify, watch};
 
 use crate::base::identity::Identity;

@@ -17,8 +17,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
+use kijabi_common::clock::{self, Instant};
 use kijabi_proto::peer as pb;
-use kijabi_store_base::clock::{self, Instant};
 use openraft::raft::TransferLeaderRequest;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use parking_lot::Mutex;

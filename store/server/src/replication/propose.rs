@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kijabi_common::{clock, rng};
 use kijabi_machine::{Caller, Outcome};
 use kijabi_proto::command::command::Request;
 use kijabi_proto::command::{Batch, Command};
+use kijabi_store_base::holds;
 use kijabi_store_base::limits::{
     BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, PROPOSAL_BATCHES_IN_FLIGHT_MAX, PROPOSAL_QUEUE_MAX,
 };
-use kijabi_store_base::{clock, holds, rng};
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use openraft::vote::leader_id_std::CommittedLeaderId;

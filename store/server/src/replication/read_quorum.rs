@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use kijabi_store_base::clock::{self, Instant};
+use kijabi_common::clock::{self, Instant};
 use openraft::errors::RaftError;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use openraft::{RaftState, ReadPolicy, ServerState};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kijabi_store_base::clock::Instant;
+use kijabi_common::clock::Instant;
 use openraft::RaftMetrics;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use kijabi_common::tasks::Shutdown;
 use kijabi_store_base::limits::GRPC_OVERHEAD_BYTES;
-use kijabi_store_base::tasks::Shutdown;
 use tonic::body::Body;
 
 use super::access::{self, AccessController};

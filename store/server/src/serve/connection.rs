@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use kijabi_store_base::gather::{Gather, Streams};
-use kijabi_store_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
+use kijabi_net::gather::{Gather, Streams};
 
 use super::authority::AuthorityRewriter;
 use super::control_frames::ControlFrameLimiter;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use http::Response;
-use kijabi_store_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
 use tokio::net::{TcpStream, UnixStream};
 use tonic::body::Body;
 
@@ -20,7 +20,7 @@ pub use crate::serve::handler::{Handler, Stream};
 use crate::serve::listener_set::hosts;
 pub use crate::serve::page;
 use crate::serve::{self, BoundListener, ListenError, Protocols, Role, Service};
-use kijabi_store_base::metrics::process::ProcessMetrics;
+use kijabi_common::metrics::process::ProcessMetrics;
 
 /// Why a server cannot listen, or a client cannot connect.
 #[derive(Debug, thiserror::Error)]

@@ -141,7 +141,7 @@ impl Endpoints {
         } else {
             "StateFollower"
         };
-        let limit = kijabi_store_base::metrics::process::descriptors().1;
+        let limit = kijabi_common::metrics::process::descriptors().1;
         let variables = serde_json::json!({
             "cmdline": command_line(std::env::args()),
             "file_descriptor_limit": limit,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use kijabi_store_base::tasks::{self, Shutdown};
+use kijabi_common::tasks::{self, Shutdown};
 use tokio::task::JoinHandle;
 
 use crate::base::task_group::Spawner;

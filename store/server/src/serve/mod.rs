@@ -37,8 +37,8 @@ use std::time::Duration;
 
 use ::http::{Method, Response, StatusCode};
 use hyper::body::Incoming;
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_store_base::limits::CLIENT_CONNECTIONS_MAX;
-use kijabi_store_base::tasks::{self, Shutdown};
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use kijabi_store_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
 use rustls::server::Acceptor;
 
 use super::listener::{AcceptedStream, TLS_HANDSHAKE};

@@ -5,7 +5,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use kijabi_store_base::gather::OpenStream;
+use kijabi_net::gather::OpenStream;
 
 use crate::base::limits::H2_CHUNK_BYTES;
 

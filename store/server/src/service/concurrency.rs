@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use kijabi_common::tasks;
 use kijabi_machine::KeyRange;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -19,7 +20,6 @@ use kijabi_proto::etcdserverpb::response_op::Response as OpResponse;
 use kijabi_proto::mvccpb::KeyValue;
 use kijabi_proto::mvccpb::event::EventType;
 use kijabi_store_base::limits::WATCH_CATCH_UP_REVISIONS_MAX;
-use kijabi_store_base::tasks;
 use tokio::sync::Semaphore;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Status};

@@ -5,10 +5,10 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
+use kijabi_common::tasks;
 use kijabi_machine::LeaseId;
 use kijabi_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use kijabi_store_base::limits::LEASE_RENEW_BATCH_MAX;
-use kijabi_store_base::tasks;
 use tonic::{Status, Streaming};
 
 use super::admission::check_not_paused;

@@ -4,11 +4,11 @@
 //! returns -1.
 
 use futures::stream::Empty;
+use kijabi_common::rng;
 use kijabi_machine::{LeaseId, Outcome};
 use kijabi_proto::command::command::Request as Command;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::lease_server::Lease;
-use kijabi_store_base::rng;
 use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
 

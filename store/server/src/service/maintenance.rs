@@ -6,11 +6,11 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use kijabi_common::{clock, tasks};
 use kijabi_machine::Outcome;
 use kijabi_proto::command::command::Request as Command;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::maintenance_server::Maintenance;
-use kijabi_store_base::{clock, tasks};
 use tonic::{Request, Response, Status};
 
 use super::admission::{Learner, admit, admit_with};

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures::{FutureExt as _, Stream};
 use http_body::{Body as HttpBody, Frame};
-use kijabi_store_base::tasks::{self, Shutdown};
+use kijabi_common::tasks::{self, Shutdown};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tonic::Status;

@@ -6,9 +6,9 @@
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
+use kijabi_common::{clock, tasks};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_store_base::limits::SNAPSHOT_STREAMS_MAX;
-use kijabi_store_base::{clock, tasks};
 use tonic::Status;
 
 use super::maintenance::{STORAGE_VERSION, internal, task_failed};

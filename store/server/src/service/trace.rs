@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
+use kijabi_common::clock::{self, Instant};
 use kijabi_machine::Caller;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::request_op::Request as Op;
 use kijabi_proto::usage::Counts;
-use kijabi_store_base::clock::{self, Instant};
 use prost::Message;
 use tonic::body::Body;
 use tonic::{Request, Response, Status};

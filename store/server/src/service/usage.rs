@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kijabi_common::clock;
 use kijabi_proto::usage as pb;
-use kijabi_store_base::clock;
 use tonic::{Request, Response, Status};
 
 use crate::base::error::Error;

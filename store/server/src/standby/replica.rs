@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use kijabi_common::tasks;
 use kijabi_machine::Machine;
 use kijabi_proto::standby::Record;
 use kijabi_proto::standby::command::Change;
-use kijabi_store_base::tasks;
 use tokio::sync::watch;
 
 use crate::base::error::Error;

@@ -9,10 +9,10 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_disk::state::State;
 use kijabi_machine::state::{StateReader, StateView, Table};
 use kijabi_machine::{CompactionBegun, Error, Row};
-use kijabi_store_base::tasks::{self, Shutdown};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

@@ -12,14 +12,14 @@ mod view;
 
 use std::sync::Arc;
 
+use kijabi_common::clock::{self, Instant};
+use kijabi_common::tasks::Shutdown;
 use kijabi_machine::{Caller, Outcome};
 use kijabi_proto::command::Command;
 use kijabi_proto::command::command::Request;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::standby::command::Change;
-use kijabi_store_base::clock::{self, Instant};
 use kijabi_store_base::limits::APPLY_GAP_MAX;
-use kijabi_store_base::tasks::Shutdown;
 use prost::Message as _;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
+use kijabi_common::clock;
 use kijabi_disk::snapshot::StateHome;
 use kijabi_disk::state::State;
 use kijabi_disk::wal::{LogEntry, LogId};
@@ -14,7 +15,6 @@ use kijabi_machine::state::{
     StateBatch, StateError, StateReader, StateView, Table, VisitPair, Wanted,
 };
 use kijabi_machine::{Machine, Settings};
-use kijabi_store_base::clock;
 use parking_lot::Mutex;
 use prost::Message as _;
 use rand::rngs::SmallRng;

@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
+use kijabi_common::tasks;
 use kijabi_machine::state::{StateError, StateView};
 use kijabi_machine::{History, HistoryLimit, read_history};
 use kijabi_store_base::limits::{
     WATCH_CATCH_UP_BYTES_MAX, WATCH_CATCH_UP_REVISIONS_MAX, WATCH_PREVIOUS_BYTES_MAX,
 };
-use kijabi_store_base::tasks;
 use prost::Message as _;
 use tokio::task::JoinHandle;
 

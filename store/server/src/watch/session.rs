@@ -268,7 +268,7 @@ impl Session {
         filter: impl Fn(&Watcher) -> bool,
     ) {
         let Self { source, watchers, index, unsynced, outbox, stats, .. } = self;
-        let (mut delivered, started) = (0, kijabi_store_base::clock::now());
+        let (mut delivered, started) = (0, kijabi_common::clock::now());
         let mut deliver_to =
             |id: i64, watcher: &mut Watcher, revisions: &[Arc<EncodedRevision>]| {
                 let bytes_max = if watcher.fragment { source.fragment_bytes } else { usize::MAX };

@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 use std::process::{Child, Command, Stdio};
 
+use kijabi_common::clock;
 use kijabi_proto::authpb::{Permission, UserAddOptions};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_server::Member;
-use kijabi_store_base::clock;
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 

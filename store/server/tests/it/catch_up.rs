@@ -8,8 +8,8 @@ use crate::support;
 use std::time::Duration;
 
 use etcd_client::{GetOptions, MemberAddOptions, Txn, TxnOp};
+use kijabi_common::{clock, tasks};
 use kijabi_server::Member;
-use kijabi_store_base::{clock, tasks};
 use support::Cluster;
 
 /// Keys written in one transaction.

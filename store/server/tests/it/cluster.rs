@@ -173,7 +173,7 @@ async fn leadership_is_transferred_on_request_and_at_shutdown() {
     let writer = (target + 1) % 3;
     let mut client = cluster.client(writer).await;
     let term = client.status().await.unwrap().raft_term();
-    let writing = kijabi_store_base::tasks::spawn("writing", async move {
+    let writing = kijabi_common::tasks::spawn("writing", async move {
         for number in 0..200 {
             client.put(format!("k{number:03}"), "v", None).await.unwrap();
         }

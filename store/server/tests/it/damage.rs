@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use etcd_client::PutOptions;
+use kijabi_common::rng;
 use kijabi_server::backup::{self, Salvaged};
-use kijabi_store_base::rng;
 
 use crate::rejoin::restart;
 use crate::repair::{KEYS, assert_keeps_writing, file, keys, put_large};

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use etcd_client::{Client, CompactionOptions};
+use kijabi_common::tasks;
 use kijabi_server::{Config, Member};
-use kijabi_store_base::tasks;
 
 const KEYS: u64 = 200;
 const VALUE_BYTES: usize = 8 << 10;

@@ -6,10 +6,10 @@ use etcd_client::{
     TxnOp, TxnOpResponse,
 };
 use futures::TryStreamExt as _;
+use kijabi_common::tasks;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::kv_client::KvClient;
 use kijabi_proto::etcdserverpb::lease_client::LeaseClient;
-use kijabi_store_base::tasks;
 use tokio::net::TcpStream;
 
 use crate::support::{Cluster, TIMEOUT};

@@ -8,8 +8,8 @@ use crate::support;
 use std::time::Duration;
 
 use etcd_client::{Client, PutOptions};
+use kijabi_common::{clock, tasks};
 use kijabi_server::Member;
-use kijabi_store_base::{clock, tasks};
 use support::{Cluster, TIMEOUT, eventually};
 
 const TTL: i64 = 60;

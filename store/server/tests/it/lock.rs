@@ -6,6 +6,7 @@ use crate::web;
 
 use std::time::Duration;
 
+use kijabi_common::tasks;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::kv_client::KvClient;
 use kijabi_proto::etcdserverpb::lease_client::LeaseClient;
@@ -14,7 +15,6 @@ use kijabi_proto::v3electionpb::election_client::ElectionClient;
 use kijabi_proto::v3lockpb as lock;
 use kijabi_proto::v3lockpb::lock_client::LockClient;
 use kijabi_server::Member;
-use kijabi_store_base::tasks;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use web::{TIMEOUT, config};

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use etcd_client::{Client, GetOptions, MemberAddOptions};
 use http::Method;
+use kijabi_common::tasks;
 use kijabi_server::{Config, Member};
-use kijabi_store_base::tasks;
 use support::reconfig::{
     Load, add_and_start, add_config, error_message, id_of, list_members, no_strict_checks,
     set_initial_cluster, start, written,

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions, MemberAddOptions};
 use futures::future::join_all;
+use kijabi_common::clock;
 use kijabi_server::{Config, Member};
-use kijabi_store_base::clock;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;

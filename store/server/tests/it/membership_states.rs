@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use etcd_client::MemberAddOptions;
 use http::Method;
-use kijabi_store_base::clock;
+use kijabi_common::clock;
 use support::Cluster;
 use support::reconfig::{add_and_start, id_of, list_members, no_strict_checks};
 

@@ -1,7 +1,7 @@
 //! What confirms a linearizable read, and how many messages that takes.
 
+use kijabi_common::clock;
 use kijabi_proto::peer::LogId;
-use kijabi_store_base::clock;
 use tonic::transport::Channel;
 
 use crate::cluster::peer_request;

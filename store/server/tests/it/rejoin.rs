@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use etcd_client::ConnectOptions;
 use http::Method;
+use kijabi_common::tasks;
 use kijabi_server::{Config, Member};
-use kijabi_store_base::tasks;
 
 use crate::support::process::copy_directory;
 use crate::support::reconfig::{

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use etcd_client::GetOptions;
 use http::{Method, StatusCode};
+use kijabi_common::{clock, rng, tasks};
 use kijabi_server::{Config, Member};
-use kijabi_store_base::{clock, rng, tasks};
 use tokio::time::timeout;
 
 use crate::rejoin::{assert_is_voter, assert_rejects_writes, metric, put_many, restart, short_log};

@@ -7,10 +7,10 @@ use crate::support;
 use std::time::Duration;
 
 use etcd_client::{CompactionOptions, EventType, WatchOptions, WatchStream};
+use kijabi_common::tasks;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::watch_client::WatchClient;
 use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
-use kijabi_store_base::tasks;
 use support::{Cluster, TIMEOUT, eventually};
 use tokio::io::{AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};

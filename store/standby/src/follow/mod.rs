@@ -13,12 +13,12 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use kijabi_common::backoff::Backoff;
+use kijabi_common::clock;
 use kijabi_machine::Machine;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{Begin, Role};
 use kijabi_source::{self as source, Link};
-use kijabi_store_base::backoff::Backoff;
-use kijabi_store_base::clock;
 
 use self::schedule::{Due, SEED_AGAIN, Schedule};
 use self::verify::compact;

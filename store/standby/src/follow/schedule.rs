@@ -3,8 +3,8 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use kijabi_common::clock::{self, Instant};
 use kijabi_source::Link;
-use kijabi_store_base::clock::{self, Instant};
 
 use super::leases::{self, Scope};
 use super::{POLL_INTERVAL, users, verify};

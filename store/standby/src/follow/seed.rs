@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kijabi_common::tasks;
 use kijabi_machine::exchange::{Bucket, Taking};
 use kijabi_machine::state::StateBatch;
 use kijabi_proto::standby::command::Change;
@@ -13,7 +14,6 @@ use kijabi_server::backup::SnapshotFile;
 use kijabi_server::standby::Replica;
 use kijabi_source::Link;
 use kijabi_store_base::limits::{BATCH_BYTES_MAX, SNAPSHOT_DISK_RESERVE_BYTES};
-use kijabi_store_base::tasks;
 use prost::Message as _;
 use tokio::sync::mpsc;
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use kijabi_common::clock::{self, Instant};
+use kijabi_common::tasks;
 use kijabi_proto::standby::Part;
 use kijabi_proto::standby::command::Change;
 use kijabi_source::{self as source, Link};
-use kijabi_store_base::clock::{self, Instant};
-use kijabi_store_base::tasks;
 use prost::Message as _;
 
 use super::seed::{AUTH_BUCKETS, Download};

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
+use kijabi_common::clock;
 use kijabi_machine::Machine;
 use kijabi_proto::etcdserverpb::RangeRequest;
 use kijabi_proto::standby::Verified;
 use kijabi_proto::standby::command::Change;
 use kijabi_server::standby::ReplicaError;
 use kijabi_source::{self as source, ALL, Link};
-use kijabi_store_base::clock;
 
 use crate::error::Error;
 use crate::leader::Leader;

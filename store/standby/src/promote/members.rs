@@ -5,12 +5,12 @@
 
 use futures::future::join_all;
 use http::uri::PathAndQuery;
+use kijabi_common::clock;
 use kijabi_proto::TXNS_PATH;
 use kijabi_proto::command::{TxnsRequest, TxnsResponse};
 use kijabi_proto::etcdserverpb::Member;
 use kijabi_proto::standby::Promotion;
 use kijabi_source::{self as source, DIAL_TIMEOUT, Link, Source};
-use kijabi_store_base::clock;
 use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 

@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
+use kijabi_common::{clock, rng};
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::promote_request::Step;
 use kijabi_proto::standby::promotion::Phase;
 use kijabi_proto::standby::{Progress, PromoteRequest, Promotion, Role, Seal};
 use kijabi_source::Link;
-use kijabi_store_base::{clock, rng};
 use tokio::sync::MutexGuard;
 
 use self::stopped::Witnesses;

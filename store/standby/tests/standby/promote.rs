@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use etcd_client::{Client, PutOptions, WatchOptions};
+use kijabi_common::tasks;
 use kijabi_proto::standby::promote_request::Step;
 use kijabi_standby::State;
-use kijabi_store_base::tasks;
 use tokio::task::JoinHandle;
 
 use crate::relay::Relay;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kijabi_store_base::tasks::{self, Shutdown};
+use kijabi_common::tasks::{self, Shutdown};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};

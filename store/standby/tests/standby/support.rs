@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions, GetOptions};
 use futures::future::join_all;
+use kijabi_common::clock;
 use kijabi_proto::standby::promote_request::Step;
 use kijabi_proto::standby::standby_client::StandbyClient;
 use kijabi_proto::standby::{PromoteRequest, StatusRequest, StatusResponse};
 use kijabi_server::config::Options;
 use kijabi_server::{Config, Member};
 use kijabi_standby::State;
-use kijabi_store_base::clock;
 use kijabi_store_client::{Connection, Dialer, TlsFiles};
 use kijabi_test_ports::free_url;
 use tempfile::TempDir;

@@ -6,7 +6,7 @@ use anyhow::anyhow;
 use http::Method;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::jiff::Timestamp;
-use kijabi_client::well_known::NODE_LABEL;
+use kijabi_model::well_known::NODE_LABEL;
 use kube::api::{Api, ListParams};
 use serde_json::Value;
 

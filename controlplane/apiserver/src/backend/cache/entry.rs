@@ -5,10 +5,10 @@
 
 use std::sync::{Arc, OnceLock};
 
-use kijabi_kinds::codec::fold::Fold;
-use kijabi_kinds::codec::protobuf;
 use kijabi_kinds::kind::Kind;
-use kijabi_kinds::schema::Type;
+use kijabi_model::codec::fold::Fold;
+use kijabi_model::codec::protobuf;
+use kijabi_model::schema::Type;
 use serde_json::Value;
 
 use crate::backend::storage::{EncodedObject, Record, Revision, StoreError, decode, parse};

@@ -82,7 +82,7 @@ fn page(
 
 #[cfg(test)]
 mod tests {
-    use kijabi_kinds::selector::LabelSelector;
+    use kijabi_model::selector::LabelSelector;
 
     use super::super::state::Delta;
     use super::*;

@@ -26,8 +26,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use kijabi_common::clock::Instant;
-use kijabi_kinds::codec::fold::Fold;
 use kijabi_kinds::kind::{Kind, KindRef};
+use kijabi_model::codec::fold::Fold;
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 use tokio::sync::{Notify, watch};

@@ -1,6 +1,6 @@
 //! The namespace, label selector and field selector of a list or watch.
 
-use kijabi_kinds::selector::{FieldSelector, FieldTerm, LabelSelector};
+use kijabi_model::selector::{FieldSelector, FieldTerm, LabelSelector};
 
 use super::Entry;
 use super::node_index::NODE_NAME;

@@ -283,7 +283,7 @@ fn within<'a, T>(
 
 #[cfg(test)]
 mod tests {
-    use kijabi_kinds::selector::LabelSelector;
+    use kijabi_model::selector::LabelSelector;
 
     use super::*;
     use crate::base::limits::{CACHE_WINDOW_AGE_MAX, CACHE_WINDOW_EVENTS_MAX};

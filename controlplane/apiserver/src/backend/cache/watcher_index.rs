@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::task::Poll;
 
 use futures::task::AtomicWaker;
-use kijabi_kinds::selector::Operator;
+use kijabi_model::selector::Operator;
 
 use super::state::State;
 use super::{Entry, Selection};
@@ -222,7 +222,7 @@ fn index_key(selection: &Selection) -> Option<(&'static str, Box<str>)> {
 #[cfg(test)]
 mod tests {
     use kijabi_kinds::catalogue;
-    use kijabi_kinds::selector::FieldSelector;
+    use kijabi_model::selector::FieldSelector;
     use serde_json::json;
 
     use super::super::state::Delta;

@@ -172,7 +172,7 @@ impl Window {
 mod tests {
     use std::collections::BTreeMap;
 
-    use kijabi_kinds::selector::LabelSelector;
+    use kijabi_model::selector::LabelSelector;
 
     use super::super::{Entry, EventKind};
     use super::*;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use kijabi_kinds::catalogue::Catalogue;
 use kijabi_kinds::kind::Kind;
-use kijabi_kinds::version::Level;
-use kijabi_kinds::well_known::MIRROR;
-pub(crate) use kijabi_kinds::well_known::SERVICE_LABEL as SERVICE_NAME;
+use kijabi_model::version::Level;
+use kijabi_model::well_known::MIRROR;
+pub(crate) use kijabi_model::well_known::SERVICE_LABEL as SERVICE_NAME;
 use serde_json::Value;
 
 use crate::base::status::ApiError;

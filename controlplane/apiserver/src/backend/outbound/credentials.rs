@@ -7,14 +7,14 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderValue;
-use kijabi_kinds::codec::yaml;
+use kijabi_model::codec::yaml;
+use kijabi_pki::KeyCert;
 use serde_json::Value;
 
 use super::trust::Trust;
 use super::{Destination, Upstream};
 use crate::backend::objects::items;
 use crate::base::configuration::{BadConfiguration, bad};
-use crate::pki::KeyCert;
 
 /// Credentials by `host`, `host:port`, `*.domain` or `*`.
 #[derive(Debug, Default)]

@@ -21,13 +21,13 @@ use http::{Method, Request, StatusCode, header};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
+use kijabi_pki::KeyCert;
 use serde_json::Value;
 use tokio_rustls::TlsConnector;
 
 use crate::backend::objects::Objects;
 use crate::base::body::{self, RequestBody};
 use crate::base::limits::{OUTBOUND_ANSWER_BYTES_MAX, REDIRECTS_MAX};
-use crate::pki::KeyCert;
 pub(crate) use connection::once;
 use connection::{Connections, Route, Sender};
 pub(crate) use credentials::Credentials;

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use kijabi_net::tls;
+use kijabi_pki::KeyCert;
 use rustls::{CertificateError, ClientConfig, Error};
 use tokio_rustls::TlsConnector;
-
-use crate::pki::KeyCert;
 
 /// How to verify a server, and how to authenticate to it.
 #[derive(Clone, Debug, Default)]

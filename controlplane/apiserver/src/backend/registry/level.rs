@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kijabi_kinds::catalogue::{Catalogue, KINDS};
 use kijabi_kinds::kind::{Kind, KindRef};
-use kijabi_kinds::version::Level;
+use kijabi_model::version::Level;
 
 use super::{PROBE_PERIOD, Registry};
 use crate::backend::storage::StoreError;

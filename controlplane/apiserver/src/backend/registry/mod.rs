@@ -16,7 +16,7 @@ use kijabi_common::supervisor::Owner;
 use kijabi_common::tasks::Shutdown;
 use kijabi_kinds::catalogue::{self, Catalogue, KINDS};
 use kijabi_kinds::kind::{Kind, KindRef};
-use kijabi_kinds::version::Level;
+use kijabi_model::version::Level;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use kijabi_kinds::catalogue::Catalogue;
 use kijabi_kinds::kind::Kind;
-use kijabi_kinds::version::Level;
+use kijabi_model::version::Level;
 use serde_json::Value;
 
 use super::Registry;

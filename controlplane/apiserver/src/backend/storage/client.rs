@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kijabi_common::backoff::Backoff;
-use kijabi_kinds::version::Level;
+use kijabi_model::version::Level;
 use kijabi_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kijabi_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest, LeaseGrantRequest,

@@ -8,9 +8,9 @@ use std::io::Write as _;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-use kijabi_kinds::codec::excerpt::Fields;
-use kijabi_kinds::codec::fold::Fold;
-use kijabi_kinds::codec::plain;
+use kijabi_model::codec::excerpt::Fields;
+use kijabi_model::codec::fold::Fold;
+use kijabi_model::codec::plain;
 use serde_json::Value;
 
 use super::Revision;
@@ -220,7 +220,7 @@ fn close(out: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
-    use kijabi_kinds::objectmeta;
+    use kijabi_model::objectmeta;
     use serde_json::json;
 
     use super::*;

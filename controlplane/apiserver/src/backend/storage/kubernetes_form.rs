@@ -1,7 +1,7 @@
 //! The form in which kube-apiserver stores a built-in object, for one that is too large as JSON.
 
-use kijabi_kinds::codec::protobuf;
 use kijabi_kinds::custom::old_form;
+use kijabi_model::codec::protobuf;
 use serde_json::Value;
 
 use super::{Revision, decode, encode};

@@ -2,7 +2,7 @@
 
 use kijabi_kinds::catalogue::KINDS;
 use kijabi_kinds::kind::Kind;
-use kijabi_kinds::version::{GIT_VERSION, Level};
+use kijabi_model::version::{GIT_VERSION, Level};
 use serde_json::{Value, json};
 
 use super::{Cas, Client, Key, KeyRange, Record, Revision, StoreError, encode, key};

@@ -4,8 +4,9 @@
 //! revision on read (RV-1). kube-apiserver's protobuf and its v1beta1 CRDs are also read.
 
 use bytes::Bytes;
+use kijabi_kinds::catalogue;
 use kijabi_kinds::custom::old_form;
-use kijabi_kinds::{catalogue, codec};
+use kijabi_model::codec;
 use serde_json::Value;
 
 use super::{EncodedObject, Revision, StoreError, encryption};
@@ -144,7 +145,7 @@ mod tests {
             "metadata": {"name": "x", "namespace": "g", "labels": {"a": "b"}},
             "spec": {"holderIdentity": "me", "leaseDurationSeconds": 15},
         });
-        let target = kijabi_kinds::schema::type_of_kind("coordination.k8s.io", "v1", "Lease");
+        let target = kijabi_model::schema::type_of_kind("coordination.k8s.io", "v1", "Lease");
         let stored = codec::protobuf::encode(&lease, target.unwrap());
         let read = decode(b"/k", &stored, Revision(7)).unwrap();
         assert_eq!((&read["kind"], &read["spec"]), (&lease["kind"], &lease["spec"]));
@@ -161,7 +162,7 @@ mod tests {
         object["apiVersion"] = format!("{group}/{version}").into();
         object["kind"] = kind.into();
         object["metadata"] = json!({"name": "x"});
-        let target = kijabi_kinds::schema::type_of_kind(group, "v1", kind).unwrap();
+        let target = kijabi_model::schema::type_of_kind(group, "v1", kind).unwrap();
         decode(b"/k", &codec::protobuf::encode(&object, target), Revision(7))
     }
 

@@ -6,8 +6,8 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-use kijabi_kinds::field::FieldError;
 use kijabi_kinds::kind::Kind;
+use kijabi_model::field::FieldError;
 use serde::{Deserialize, Serialize};
 
 /// A resource as error texts name it.

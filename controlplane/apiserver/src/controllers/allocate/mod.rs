@@ -16,8 +16,8 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use kijabi_common::ip::{self, Family, IpNet, OfFamily as _};
 use kijabi_common::rng;
-use kijabi_kinds::field::FieldError;
 use kijabi_kinds::kinds::service::{needs_cluster_ip, needs_health_check_port, needs_node_ports};
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use crate::backend::storage::Client;

@@ -16,6 +16,7 @@ use http::uri::InvalidUri;
 use http::{Method, Request, StatusCode};
 use kijabi_common::tasks::Shutdown;
 use kijabi_kinds::kinds::apiservice;
+use kijabi_pki::KeyCert;
 use parking_lot::RwLock;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
@@ -32,7 +33,6 @@ use crate::base::request::RequestInfo;
 use crate::base::user::{MASTERS, User};
 use crate::endpoints::discovery::RemoteVersion;
 use crate::endpoints::forward;
-use crate::pki::KeyCert;
 
 pub(crate) const GROUP: &str = "apiregistration.k8s.io";
 pub(crate) const PLURAL: &str = "apiservices";

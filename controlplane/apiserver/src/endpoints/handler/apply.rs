@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use http::StatusCode;
-use kijabi_kinds::managed::{self, ApplyError};
-use kijabi_kinds::{codec, objectmeta};
+use kijabi_model::managed::{self, ApplyError};
+use kijabi_model::{codec, objectmeta};
 use serde_json::Value;
 
 use super::change::GuaranteedUpdate;

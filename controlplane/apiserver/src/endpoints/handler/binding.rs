@@ -2,8 +2,8 @@
 //! it names the same node.
 
 use http::StatusCode;
-use kijabi_kinds::codec::Expected;
-use kijabi_kinds::objectmeta;
+use kijabi_model::codec::Expected;
+use kijabi_model::objectmeta;
 use serde_json::{Value, json};
 
 use super::change::{GuaranteedUpdate, Rules};

@@ -3,7 +3,7 @@
 //! The budget is decremented before the pod is deleted, so two evictions never share one
 //! disruption.
 
-use kijabi_kinds::selector::LabelSelector;
+use kijabi_model::selector::LabelSelector;
 use serde_json::{Value, json};
 
 use super::change::{GuaranteedUpdate, Rules};

@@ -4,12 +4,12 @@
 //! The first attempt starts from the watch cache, so an error or a no-op is confirmed against the
 //! store.
 
-use kijabi_kinds::codec::fold::Fold;
-use kijabi_kinds::field::FieldError;
 use kijabi_kinds::kind::Kind;
 use kijabi_kinds::kinds::{certificatesigningrequest, namespace, pod};
-use kijabi_kinds::managed::keep_times_if_same;
-use kijabi_kinds::objectmeta;
+use kijabi_model::codec::fold::Fold;
+use kijabi_model::field::FieldError;
+use kijabi_model::managed::keep_times_if_same;
+use kijabi_model::objectmeta;
 use serde_json::Value;
 
 use super::contention::Contention;

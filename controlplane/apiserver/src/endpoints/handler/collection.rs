@@ -2,7 +2,7 @@
 //! already gone are ignored, and those created meanwhile stay.
 
 use futures::{StreamExt as _, TryStreamExt as _};
-use kijabi_kinds::field::FieldError;
+use kijabi_model::field::FieldError;
 
 use super::list::Page;
 use super::options::{ListOptions, UNSAFE_DELETE};

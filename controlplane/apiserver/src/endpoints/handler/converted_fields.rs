@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use kijabi_kinds::kind::Kind;
-use kijabi_kinds::selector::FieldSelector;
+use kijabi_model::selector::FieldSelector;
 use serde_json::Value;
 
 use crate::backend::cache::{Entry, EventKind, WatchedEvent};

@@ -3,8 +3,8 @@
 
 use http::StatusCode;
 use kijabi_common::rng;
-use kijabi_kinds::codec::plain;
-use kijabi_kinds::objectmeta;
+use kijabi_model::codec::plain;
+use kijabi_model::objectmeta;
 use serde_json::Value;
 
 use super::change::{self, Stored};

@@ -1,8 +1,8 @@
 //! Decodes request bodies and applies `fieldValidation`. A body without a content type is JSON.
 
 use http::{HeaderMap, header};
-use kijabi_kinds::codec::{self, Decoded, Expected, Media};
 use kijabi_kinds::kind::Kind;
+use kijabi_model::codec::{self, Decoded, Expected, Media};
 use serde_json::Value;
 
 use super::options::FieldValidation;
@@ -84,7 +84,7 @@ pub(super) fn match_namespace(call: &Call, object: &mut Value) -> Result<(), Api
             "the namespace of the provided object does not match the namespace sent on the request",
         ));
     }
-    kijabi_kinds::objectmeta::set(
+    kijabi_model::objectmeta::set(
         object,
         "namespace",
         match call.namespace.as_str() {

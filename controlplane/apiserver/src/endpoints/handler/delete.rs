@@ -3,8 +3,8 @@
 //! Most kinds return a Status. A few return the object, as does any deletion that is still pending.
 
 use http::{HeaderValue, StatusCode, header};
-use kijabi_kinds::codec::Expected;
 use kijabi_kinds::kind::Kind;
+use kijabi_model::codec::Expected;
 use serde_json::Value;
 
 use super::deletion::Removed;

@@ -3,9 +3,9 @@
 //! With a grace period of zero the object is first marked and then removed, so watchers see both
 //! events, as in Kubernetes.
 
-use kijabi_kinds::codec::fold::Fold;
 use kijabi_kinds::kind::Kind;
-use kijabi_kinds::objectmeta;
+use kijabi_model::codec::fold::Fold;
+use kijabi_model::objectmeta;
 use serde_json::Value;
 
 use super::change::{self, Stored};

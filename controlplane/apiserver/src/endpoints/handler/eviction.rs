@@ -2,7 +2,7 @@
 //! checked against it.
 
 use http::StatusCode;
-use kijabi_kinds::codec::Expected;
+use kijabi_model::codec::Expected;
 use serde_json::{Value, json};
 
 use super::budget::{ignores_budget, in_progress, may_evict_unready};

@@ -4,9 +4,9 @@
 //! Only a try that ends in a write counts. Any other is repeated with the whole object, so no error
 //! or response shows a folded part. Admission refuses the try if a webhook or a policy matches.
 
-use kijabi_kinds::codec::fold::Fold;
 use kijabi_kinds::kinds::pod;
-use kijabi_kinds::patch::{self, PatchFormat};
+use kijabi_model::codec::fold::Fold;
+use kijabi_model::patch::{self, PatchFormat};
 
 use super::change::Stored;
 use super::patch::Patch;

@@ -1,8 +1,8 @@
 //! Keeps a write within the API level, and from dropping what a newer version has stored.
 
-use kijabi_kinds::field::FieldError;
 use kijabi_kinds::gates;
-use kijabi_kinds::version::Level;
+use kijabi_model::field::FieldError;
+use kijabi_model::version::Level;
 use serde_json::Value;
 
 use super::options::{FieldValidation, WriteOptions};
@@ -94,7 +94,7 @@ pub(super) fn check_joiner(call: &Call) -> Result<(), ApiError> {
 /// Drops the fields that are off from the body of a subresource.
 pub(super) fn drop_fields_of(call: &Call, body: &mut Value) {
     let (group, version, kind) = call.kind.object_kind(call.subresource());
-    let Some(kind) = kijabi_kinds::schema::type_of_kind(group, version, kind) else { return };
+    let Some(kind) = kijabi_model::schema::type_of_kind(group, version, kind) else { return };
     for text in gates::drop_fields(kind, body, &Value::Null, call.level) {
         call.warnings.add(text);
     }

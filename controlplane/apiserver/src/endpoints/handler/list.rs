@@ -182,7 +182,7 @@ fn read_token(text: &str) -> Result<Token, ApiError> {
         .decode(text.trim_end_matches('='))
         .map_err(|error| bad(format!("continue key is not valid: {error}")))?;
     // The text of the error is Go's, which the codec has.
-    if let Err(why) = kijabi_kinds::codec::json::parse(&bytes) {
+    if let Err(why) = kijabi_model::codec::json::parse(&bytes) {
         return Err(bad(format!("continue key is not valid: {why}")));
     }
     let token: Token = serde_json::from_slice(&bytes)

@@ -1,7 +1,7 @@
 //! Updates `metadata.managedFields`. On a create this precedes admission, so fields that admission
 //! adds have no manager.
 
-use kijabi_kinds::managed::{self, Rules, Write};
+use kijabi_model::managed::{self, Rules, Write};
 use serde_json::Value;
 
 use super::Call;

@@ -50,7 +50,7 @@ use std::sync::{Arc, OnceLock};
 use futures::future::BoxFuture;
 use http::{HeaderMap, StatusCode, header};
 use kijabi_kinds::kind::{Kind, KindRef};
-use kijabi_kinds::version::Level;
+use kijabi_model::version::Level;
 use serde_json::Value;
 
 use crate::backend::cache::Entry;
@@ -382,7 +382,7 @@ impl Call {
             return asked.to_owned();
         }
         let agent = self.headers.get(header::USER_AGENT).and_then(|one| one.to_str().ok());
-        kijabi_kinds::managed::manager_of_agent(agent.unwrap_or_default())
+        kijabi_model::managed::manager_of_agent(agent.unwrap_or_default())
     }
 
     fn attributes<'a>(
@@ -404,7 +404,7 @@ impl Call {
         }
     }
 
-    fn invalid(&self, name: &str, errors: &[kijabi_kinds::field::FieldError]) -> ApiError {
+    fn invalid(&self, name: &str, errors: &[kijabi_model::field::FieldError]) -> ApiError {
         ApiError::invalid(self.kind.group, self.kind.kind, name, errors)
     }
 }

@@ -1,7 +1,7 @@
 //! Deletes a namespace by marking it Terminating, for the namespace controller to empty. It is
 //! removed when both `metadata.finalizers` and `spec.finalizers` are empty.
 
-use kijabi_kinds::objectmeta;
+use kijabi_model::objectmeta;
 use serde_json::Value;
 
 use super::change::{GuaranteedUpdate, Rules};

@@ -1,10 +1,10 @@
 //! Parses and validates list, write and delete options, with Kubernetes' messages. Booleans follow
 //! Go (`watch=True`), and unknown parameters are ignored.
 
-use kijabi_kinds::field::FieldError;
 use kijabi_kinds::kind::Kind;
-use kijabi_kinds::objectmeta;
-use kijabi_kinds::selector::{FieldSelector, LabelSelector};
+use kijabi_model::field::FieldError;
+use kijabi_model::objectmeta;
+use kijabi_model::selector::{FieldSelector, LabelSelector};
 use serde_json::{Value, json};
 
 use super::converted_fields;
@@ -262,7 +262,7 @@ impl ListOptions {
         query: &Query,
         watch: bool,
     ) -> Result<Self, ApiError> {
-        let bad = |error: kijabi_kinds::selector::SelectorError| ApiError::bad_request(error.0);
+        let bad = |error: kijabi_model::selector::SelectorError| ApiError::bad_request(error.0);
         let limit = integer(query, "limit")?.unwrap_or(0).max(0);
         let timeout = integer(query, "timeoutSeconds")?.filter(|seconds| *seconds > 0);
         let labels = LabelSelector::parse(query.get("labelSelector").unwrap_or_default());

@@ -4,9 +4,9 @@
 
 use bytes::Bytes;
 use http::StatusCode;
-use kijabi_kinds::field::FieldError;
-use kijabi_kinds::patch::{self, PatchError};
-use kijabi_kinds::schema::Type;
+use kijabi_model::field::FieldError;
+use kijabi_model::patch::{self, PatchError};
+use kijabi_model::schema::Type;
 use serde_json::Value;
 
 use super::change::GuaranteedUpdate;

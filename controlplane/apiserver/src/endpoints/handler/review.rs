@@ -2,7 +2,7 @@
 //! a successful response.
 
 use http::StatusCode;
-use kijabi_kinds::field::FieldError;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::options::WriteOptions;

@@ -2,13 +2,13 @@
 //! a stale one conflicts like any PUT.
 
 use http::StatusCode;
-use kijabi_kinds::codec::{self, Expected};
 use kijabi_kinds::custom::Scale;
-use kijabi_kinds::field::FieldError;
 use kijabi_kinds::kind::Kind;
-use kijabi_kinds::objectmeta::{annotation_errors, label_errors};
-use kijabi_kinds::selector::LabelSelector;
-use kijabi_kinds::{managed, schema};
+use kijabi_model::codec::{self, Expected};
+use kijabi_model::field::FieldError;
+use kijabi_model::objectmeta::{annotation_errors, label_errors};
+use kijabi_model::selector::LabelSelector;
+use kijabi_model::{managed, schema};
 use serde_json::{Value, json};
 
 use super::change::{GuaranteedUpdate, Rules};
@@ -80,7 +80,7 @@ impl Handlers {
             let applied = applied.map_err(apply::refused)?;
             let mut new = old.clone();
             for field in ["uid", "resourceVersion", "managedFields"] {
-                kijabi_kinds::objectmeta::set(&mut new, field, applied["metadata"][field].clone());
+                kijabi_model::objectmeta::set(&mut new, field, applied["metadata"][field].clone());
             }
             tracking::forget_scale_times(&mut new);
             set_replicas(&call.kind, &mut new, &scale_of(&call.kind, &applied))?;
@@ -111,7 +111,7 @@ impl Handlers {
             for field in ["uid", "resourceVersion"] {
                 // An omitted field is no precondition.
                 if !meta(&scale, field).is_empty() {
-                    kijabi_kinds::objectmeta::set(&mut new, field, meta(&scale, field).into());
+                    kijabi_model::objectmeta::set(&mut new, field, meta(&scale, field).into());
                 }
             }
             set_replicas(&call.kind, &mut new, &scale)?;

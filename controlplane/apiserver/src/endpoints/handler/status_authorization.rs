@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
-use kijabi_kinds::field::FieldError;
-use kijabi_kinds::{equality, gates};
+use kijabi_kinds::gates;
+use kijabi_model::equality;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::{Call, Handlers, managed};

@@ -3,10 +3,10 @@
 
 use http::StatusCode;
 use jiff::Timestamp;
-use kijabi_kinds::codec::{self, Expected};
-use kijabi_kinds::field::FieldError;
-use kijabi_kinds::managed::{Rules, Write, track_update};
-use kijabi_kinds::schema;
+use kijabi_model::codec::{self, Expected};
+use kijabi_model::field::FieldError;
+use kijabi_model::managed::{Rules, Write, track_update};
+use kijabi_model::schema;
 use serde_json::{Value, json};
 
 use super::options::WriteOptions;

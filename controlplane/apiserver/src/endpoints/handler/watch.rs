@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use http::StatusCode;
 use kijabi_common::{clock, rng};
-use kijabi_kinds::selector::FieldTerm;
+use kijabi_model::selector::FieldTerm;
 use kijabi_net::shares::{Shares, Slot};
 
 use super::options::ListOptions;

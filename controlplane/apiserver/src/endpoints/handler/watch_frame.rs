@@ -6,8 +6,8 @@
 use std::borrow::Cow;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use kijabi_kinds::codec::protobuf;
 use kijabi_kinds::kind::{Kind, KindRef};
+use kijabi_model::codec::protobuf;
 use serde_json::{Map, Value, json};
 
 use crate::backend::cache::{Form, WatchedEvent};

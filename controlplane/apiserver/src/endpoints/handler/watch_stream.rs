@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::Stream;
 use futures::future::{BoxFuture, Either};
 use kijabi_common::clock::{self, Instant};
-use kijabi_kinds::selector::FieldSelector;
+use kijabi_model::selector::FieldSelector;
 use tokio::time::{Sleep, sleep_until};
 
 use super::broadcast::Subscription;

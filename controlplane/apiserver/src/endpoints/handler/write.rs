@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use kijabi_kinds::codec::fold::Fold;
-use kijabi_kinds::objectmeta;
+use kijabi_model::codec::fold::Fold;
+use kijabi_model::objectmeta;
 use serde_json::Value;
 
 use super::patch::PatchType;

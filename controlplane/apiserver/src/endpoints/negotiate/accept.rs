@@ -3,7 +3,7 @@
 //! Quality ranks before order, and a clause with an unsupported `as=` is skipped. Tables are never
 //! protobuf, and custom resources only as metadata.
 
-use kijabi_kinds::codec::protobuf;
+use kijabi_model::codec::protobuf;
 
 use crate::backend::storage::ManagedFields;
 

@@ -5,9 +5,9 @@
 //! skipped without decoding.
 
 use kijabi_common::clock;
-use kijabi_kinds::codec::{plain, protobuf, yaml_write};
 use kijabi_kinds::kind::Kind;
-use kijabi_kinds::schema::{self, Type};
+use kijabi_model::codec::{plain, protobuf, yaml_write};
+use kijabi_model::schema::{self, Type};
 use prost::encoding::{WireType, encode_key, encode_varint};
 use serde_json::{Map, Value, json};
 

@@ -19,8 +19,8 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
-use kijabi_kinds::codec::protobuf;
 use kijabi_kinds::kind::Kind;
+use kijabi_model::codec::protobuf;
 use serde_json::{Value, json};
 
 use crate::backend::cache::Entry;
@@ -183,13 +183,13 @@ impl Output {
     fn text(&self, value: &Value) -> Bytes {
         const ALWAYS: &str = "a JSON value always has a JSON form";
         if self.form.format == Format::Yaml {
-            return kijabi_kinds::codec::yaml_write::write(value).into();
+            return kijabi_model::codec::yaml_write::write(value).into();
         }
         let mut out = Vec::with_capacity(crate::base::limits::TYPICAL_OBJECT_BYTES);
         if self.pretty {
             serde_json::to_writer_pretty(&mut out, value).expect(ALWAYS);
         } else {
-            kijabi_kinds::codec::plain::write(&mut out, value);
+            kijabi_model::codec::plain::write(&mut out, value);
         }
         out.push(b'\n');
         out.into()

@@ -3,8 +3,8 @@
 
 use jiff::Timestamp;
 use kijabi_common::clock;
-use kijabi_kinds::field::FieldError;
 use kijabi_kinds::kind::Kind;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use crate::base::status::ApiError;

@@ -12,7 +12,7 @@ use futures::StreamExt as _;
 use http_body_util::{BodyExt as _, Limited};
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks;
-use kijabi_kinds::quantity::{Format, Quantity};
+use kijabi_model::quantity::{Format, Quantity};
 use serde_json::{Value, json};
 
 use self::reading::{Reading, Sample};

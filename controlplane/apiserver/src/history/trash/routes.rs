@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use kijabi_common::clock;
-use kijabi_kinds::well_known::{LOCAL_PATH, NODE_LABEL};
+use kijabi_model::well_known::{LOCAL_PATH, NODE_LABEL};
 use serde_json::{Value, json};
 
 use super::{

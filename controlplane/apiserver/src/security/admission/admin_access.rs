@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kijabi_kinds::field::FieldError;
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::{Attributes, ObjectAt, Objects, Operation, Plugin};

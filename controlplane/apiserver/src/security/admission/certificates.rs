@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
 use kijabi_credentials::CertificateRequest;
-use kijabi_kinds::well_known::CLIENT_SIGNER;
+use kijabi_model::well_known::CLIENT_SIGNER;
 use serde_json::Value;
 
 use super::{Attributes, Operation, Plugin};

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kijabi_kinds::equality;
+use kijabi_model::equality;
 use kijabi_pki::approval;
 use serde_json::Value;
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kijabi_kinds::well_known::INGRESS_CLASS as OLD_CLASS;
+use kijabi_model::well_known::INGRESS_CLASS as OLD_CLASS;
 use parking_lot::RwLock;
 use serde_json::Value;
 

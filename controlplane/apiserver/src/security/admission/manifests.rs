@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kijabi_common::{config_text, tasks};
-use kijabi_kinds::codec::{self, yaml};
+use kijabi_kinds::catalogue;
 use kijabi_kinds::kind::Kind;
-use kijabi_kinds::{catalogue, objectmeta};
+use kijabi_model::codec::{self, yaml};
+use kijabi_model::objectmeta;
 use parking_lot::Mutex;
 use serde_json::Value;
 

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
 use kijabi_kinds::kind::{Kind, KindRef};
-use kijabi_kinds::selector::{LabelSelector, SelectorError};
+use kijabi_model::selector::{LabelSelector, SelectorError};
 use serde_json::Value;
 
 use super::{Attributes, ObjectAt, Objects, Operation};

@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
 use kijabi_credentials::CertificateRequest;
-use kijabi_kinds::well_known::MIRROR;
+use kijabi_model::well_known::MIRROR;
 use serde_json::Value;
 
 use super::mirror_pod;

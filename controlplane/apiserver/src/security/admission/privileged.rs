@@ -1,7 +1,7 @@
 //! `--allow-privileged=false`: a privileged container makes a pod or a pod template invalid.
 
 use futures::future::BoxFuture;
-use kijabi_kinds::field::FieldError;
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::{Attributes, Plugin};

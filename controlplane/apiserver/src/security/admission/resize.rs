@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use kijabi_kinds::kinds::pod::{amount, whole_pod};
-use kijabi_kinds::quantity::Quantity;
-use kijabi_kinds::well_known::{RESIZES_INIT_CONTAINERS, RESIZES_POD_LEVEL};
+use kijabi_model::quantity::Quantity;
+use kijabi_model::well_known::{RESIZES_INIT_CONTAINERS, RESIZES_POD_LEVEL};
 use serde_json::Value;
 
 use super::{Attributes, ObjectAt, Objects, Plugin};

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kijabi_kinds::quota::{Amounts, amounts};
+use kijabi_model::quota::{Amounts, amounts};
 use parking_lot::RwLock;
 use serde_json::{Map, Value};
 

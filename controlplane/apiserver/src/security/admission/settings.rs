@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kijabi_kinds::quota::LimitedResource;
+use kijabi_model::quota::LimitedResource;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;

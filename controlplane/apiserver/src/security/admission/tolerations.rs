@@ -4,7 +4,7 @@
 //! A toleration with an empty key or effect matches all of them, so no default is added beside it.
 
 use futures::future::BoxFuture;
-use kijabi_kinds::well_known::{NOT_READY, UNREACHABLE};
+use kijabi_model::well_known::{NOT_READY, UNREACHABLE};
 use serde_json::{Value, json};
 
 use super::{Attributes, Operation, Plugin};

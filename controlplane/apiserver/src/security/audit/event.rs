@@ -10,7 +10,7 @@ use http::{HeaderValue, StatusCode};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use kijabi_common::{clock, tasks};
-use kijabi_kinds::codec::{self, protobuf};
+use kijabi_model::codec::{self, protobuf};
 use serde_json::{Map, Value, json};
 
 use super::policy::{Level, Scope, Stage};

@@ -4,14 +4,13 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kijabi_pki::jws::{self, Algorithm, Keys, Token};
+use kijabi_pki::{KeyKind, PrivateKey, PublicKey};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::FromDer as _;
 use x509_parser::public_key::PublicKey as Parsed;
 use x509_parser::x509::SubjectPublicKeyInfo;
-
-use crate::pki::jws::{self, Algorithm, Keys, Token};
-use crate::pki::{KeyKind, PrivateKey, PublicKey};
 
 /// No token we sign is longer.
 const TOKEN_BYTES_MAX: usize = 16 * 1024;

@@ -3,8 +3,8 @@
 //!
 //! A list or watch needs a selector that can match only the node's own objects.
 
-use kijabi_kinds::selector::FieldTerm;
-use kijabi_kinds::well_known::NODE_LABEL;
+use kijabi_model::selector::FieldTerm;
+use kijabi_model::well_known::NODE_LABEL;
 use serde_json::Value;
 
 use crate::backend::objects::{ObjectAt, Objects, is_mirror};

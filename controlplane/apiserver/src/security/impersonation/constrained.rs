@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use kijabi_kinds::name::dns1123_subdomain;
+use kijabi_model::name::dns1123_subdomain;
 
 use super::{AUTHENTICATION, identity_parts, permission};
 use crate::base::request::RequestInfo;

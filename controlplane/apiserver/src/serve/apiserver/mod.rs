@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use kijabi_common::ip::{Family, OfFamily as _};
 use kijabi_common::tasks::{self, Shutdown};
-use kijabi_kinds::version::Level;
+use kijabi_model::version::Level;
+use kijabi_pki::{Pki, PkiError, PkiOptions};
 use tokio::task::JoinHandle;
 
 use crate::backend::metrics::Metrics;
@@ -38,7 +39,6 @@ use crate::endpoints::router::Router;
 use crate::endpoints::usage::{LocalNodes, SummaryOf, Usage};
 use crate::history::trash::Trash;
 use crate::history::{ClusterFailures, HistoryReader, HistoryRoutes, Peers, Recorder};
-use crate::pki::{Pki, PkiError, PkiOptions};
 use crate::security::admission::{Allocator, Chain, Policies};
 use crate::security::audit::Audit;
 use crate::security::authn::Authenticator;
@@ -103,7 +103,7 @@ impl ApiServer {
     ) -> Result<Self, StartError> {
         let service_address = ranges.api_address();
         // The first write needs the schemas; another core reads them meanwhile.
-        drop(tasks::blocking(kijabi_kinds::schema::types));
+        drop(tasks::blocking(kijabi_model::schema::types));
         let pki = Arc::new(Pki::ensure(
             &config.pki_dir,
             &pki_options(config, local_addr.port(), service_address),

@@ -268,7 +268,7 @@ fn requested_timeout(info: &RequestInfo) -> Result<Option<Duration>, ApiError> {
     let Some(text) = info.query.get("timeout").filter(|text| !text.is_empty()) else {
         return Ok(None);
     };
-    let nanos = kijabi_common::duration::parse_nanos(text).map_err(|why| {
+    let nanos = kijabi_duration::parse_nanos(text).map_err(|why| {
         ApiError::bad_request(format!("invalid timeout specified in the request URL - {why}"))
     })?;
     Ok(u64::try_from(nanos).ok().filter(|nanos| *nanos > 0).map(Duration::from_nanos))

@@ -1,14 +1,14 @@
 //! Validation of admission policies and their bindings.
 
+use kijabi_cel::{Environment, Type, is_identifier};
+use kijabi_model::field::FieldError;
+use kijabi_model::name;
 use serde_json::Value;
 
 use crate::admission_env::{OptionalVars, add_variable, variable_type};
-use crate::cel::{Environment, Type, is_identifier};
-use crate::field::FieldError;
 use crate::kinds::admission_expression::{expression, match_conditions};
 use crate::kinds::look::{Look as _, Repeats};
 use crate::kinds::{admission_rule, check};
-use crate::name;
 
 const ACTIONS: &[&str] = &["Audit", "Deny", "Warn"];
 const REASONS: &[&str] = &["Forbidden", "Invalid", "RequestEntityTooLarge"];

@@ -7,11 +7,11 @@ mod check;
 mod mutations;
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::look::{EditFields, Look, bump_generation_for, same};
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The strategy for admission policies.

@@ -1,11 +1,11 @@
 //! Validation of MutatingAdmissionPolicies and their bindings.
 
+use kijabi_cel::Environment;
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::check::{common, reference, validate_operations, variables};
 use crate::admission_env::{OptionalVars, mutation_type};
-use crate::cel::Environment;
-use crate::field::FieldError;
 use crate::kinds::admission_expression::expression;
 use crate::kinds::check;
 use crate::kinds::look::Look as _;

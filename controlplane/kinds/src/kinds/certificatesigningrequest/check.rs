@@ -5,13 +5,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kijabi_credentials::CertificateRequest;
 use kijabi_credentials::certificate::end_of_chain;
+use kijabi_model::field::{FieldError, go_quoted};
+use kijabi_model::name;
 use serde_json::Value;
 
 use super::{APPROVED, DENIED, FAILED, conditions, of_type};
-use crate::field::{FieldError, go_quoted};
 use crate::kinds::check::{invalid, too_long};
 use crate::kinds::look::{Look, Repeats};
-use crate::name;
 
 const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
 const EXPIRATION_SECONDS_MIN: i64 = 600;

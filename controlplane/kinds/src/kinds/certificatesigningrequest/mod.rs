@@ -6,11 +6,11 @@
 mod check;
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::look::{EditFields, Look};
 use super::{check as common, show};
-use crate::field::FieldError;
 use crate::kind::Strategy;
 use check::Endpoint;
 pub(crate) use check::signer_name;

@@ -3,15 +3,15 @@
 //! Error paths follow Kubernetes' internal type, which hoists fields that all versions share: the
 //! schema of a single version is at `spec.validation`.
 
+use kijabi_model::field::FieldError;
+use kijabi_model::name;
 use serde_json::Value;
 
 use super::schema;
 use super::status::is_true;
-use crate::field::FieldError;
 use crate::kinds::check::{immutable, one_of};
 use crate::kinds::client_config;
 use crate::kinds::look::{Look, same};
-use crate::name;
 
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
 const COLUMN_FORMATS: [&str; 8] =

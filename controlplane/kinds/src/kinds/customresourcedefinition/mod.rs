@@ -11,11 +11,11 @@ mod structural;
 mod tests;
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::look::{EditFields, Look, bump_generation_for};
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// Keeps a CRD until its custom resources are deleted.

@@ -3,13 +3,13 @@
 //!
 //! Cost is multiplied by cardinality, so a rule inside a list without `maxItems` can be too costly.
 
+use kijabi_cel::Shape;
+use kijabi_model::field::{FieldError, Reason};
 use serde_json::Value;
 
-use crate::cel::Shape;
 use crate::custom::field_path::{Errors, FieldPath, PathSegment};
 use crate::custom::rules::{Compiled, Rule, field_path};
 use crate::custom::schema::{Additional, List, Schema};
-use crate::field::{FieldError, Reason};
 use crate::kinds::look::Look as _;
 
 /// The estimated cost limit of one rule over a whole object.

@@ -1,6 +1,7 @@
 //! Validation of a CRD version's schema: unsupported OpenAPI features, list types and keys, and
 //! defaults. `structural.rs` checks that it is structural.
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::{rules, structural};
@@ -8,7 +9,6 @@ use crate::custom::field_path::{Errors, FieldPath, PathSegment};
 use crate::custom::rules::Rules;
 use crate::custom::schema::{Schema, parts};
 use crate::custom::{check, format, prune};
-use crate::field::FieldError;
 use crate::kinds::look::Look;
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use crate::custom::field_path::{Errors, FieldPath, PathSegment};
 use crate::custom::schema::compile;
-use crate::field::FieldError;
 use crate::kinds::look::Look;
 
 const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";

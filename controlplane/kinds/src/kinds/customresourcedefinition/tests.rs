@@ -1,18 +1,18 @@
 //! Tests of CRD validation against recorded responses, and of name conflicts.
 
 use jiff::Timestamp;
+use kijabi_model::codec;
 use serde_json::{Value, json};
 
 use super::{CustomResourceDefinition, status};
 use crate::catalogue;
-use crate::codec;
 use crate::kind::Strategy as _;
 
 fn definition(name: &str, spec: Value) -> Value {
     let known =
         catalogue::lookup("apiextensions.k8s.io", "v1", "customresourcedefinitions").unwrap();
     let object = json!({"metadata": {"name": name}, "spec": spec});
-    let target = crate::schema::type_named(known.schema).unwrap();
+    let target = kijabi_model::schema::type_named(known.schema).unwrap();
     let mut object = codec::normalized(object, target);
     CustomResourceDefinition.default(&mut object);
     CustomResourceDefinition.prepare_create(&mut object);

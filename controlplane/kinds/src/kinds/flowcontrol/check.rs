@@ -1,14 +1,14 @@
 //! Validation of FlowSchemas and PriorityLevelConfigurations.
 
+use kijabi_model::field::FieldError;
+use kijabi_model::name;
 use serde_json::Value;
 
 use super::defaults::{self, EXEMPT};
-use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::equality::same_at;
 use crate::kinds::golang;
 use crate::kinds::look::{Look as _, Repeats};
-use crate::name;
 
 const PRECEDENCE_MAX: i64 = 10_000;
 const QUEUES_MAX: i64 = 10_000_000;

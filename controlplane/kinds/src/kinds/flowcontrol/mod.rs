@@ -5,14 +5,14 @@ mod check;
 pub mod defaults;
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
+use kijabi_model::objectmeta;
 use serde_json::{Value, json};
 
 use super::look::{EditFields, Look, bump_generation_for};
 use super::show;
 use super::table::{AGE, NAME, text};
-use crate::field::FieldError;
 use crate::kind::{Column, Strategy};
-use crate::objectmeta;
 
 pub(crate) const FLOW_SCHEMA: &[Column] = &[
     NAME,

@@ -2,12 +2,12 @@
 //!
 //! Unchanged references are not revalidated, since older clusters accepted them without a group.
 
+use kijabi_model::field::FieldError;
+use kijabi_model::quantity::Quantity;
 use serde_json::Value;
 
 use super::super::check::{self, NOT_NEGATIVE};
 use super::super::look::Look;
-use crate::field::FieldError;
-use crate::quantity::Quantity;
 
 /// The longest period of a policy, in seconds.
 const PERIOD_MAX: i64 = 1_800;

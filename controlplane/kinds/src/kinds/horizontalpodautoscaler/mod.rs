@@ -8,12 +8,12 @@ mod targets;
 pub mod v1;
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check as common;
 use super::look::{EditFields, Look};
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The strategy for autoscaling/v2 HorizontalPodAutoscalers.

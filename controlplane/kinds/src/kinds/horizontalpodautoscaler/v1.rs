@@ -2,12 +2,12 @@
 //! else in annotations. Validation runs on the v2 form.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Map, Value, json};
 
 use super::super::golang;
 use super::super::look::{EditFields, Look};
 use super::{HorizontalPodAutoscaler, cpu_metric};
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The strategy for autoscaling/v1 HorizontalPodAutoscalers.

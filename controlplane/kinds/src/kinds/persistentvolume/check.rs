@@ -1,8 +1,8 @@
 //! Validation of a PersistentVolume's spec: its source, capacity and node affinity.
 
+use kijabi_model::field::FieldError;
 use serde_json::{Map, Value};
 
-use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::Look;
 use crate::kinds::persistentvolumeclaim::{MODES_SORTED, modes};

@@ -7,6 +7,7 @@ mod check;
 pub(crate) use check::inline_spec;
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check as common;
@@ -17,7 +18,6 @@ use super::pod::defaults::plugin_volume;
 use super::pod::resources::round_lists;
 use super::pod::warning::DEPRECATED_LABELS;
 use super::show;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 const MOUNT_OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";

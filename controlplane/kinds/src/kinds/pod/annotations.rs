@@ -5,15 +5,15 @@
 
 use std::collections::BTreeSet;
 
+use kijabi_model::field::{FieldError, go_quoted};
+use kijabi_model::well_known::DELETION_COST;
 use serde_json::{Value, json};
 
 use super::volume_check::descending_path;
 use super::{CONTAINER_LISTS, all_containers, placement_check};
-use crate::field::{FieldError, go_quoted};
 use crate::kinds::check;
 use crate::kinds::look::{EditFields, Look};
-use crate::well_known::DELETION_COST;
-pub(super) use crate::well_known::{APPARMOR, MIRROR, SECCOMP_CONTAINER, SECCOMP_POD};
+pub(super) use kijabi_model::well_known::{APPARMOR, MIRROR, SECCOMP_CONTAINER, SECCOMP_POD};
 
 const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
 

@@ -1,9 +1,9 @@
 //! Validation of the projected sources `clusterTrustBundle` and `podCertificate`.
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::volume_check::local_path;
-use crate::field::FieldError;
 use crate::kinds::certificatesigningrequest::signer_name;
 use crate::kinds::look::Look as _;
 use crate::kinds::podcertificaterequest::{SECONDS_MIN, seconds_max, user_annotations};

@@ -2,13 +2,13 @@
 //!
 //! Checks run in Kubernetes' order, volumes and containers first. A few apply only to pods.
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::{
     annotations, container_check, env_check, os_check, placement_check, resource_check,
     security_check, volume_check,
 };
-use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::{Look, Repeats};
 
@@ -53,7 +53,10 @@ pub(crate) fn template(template: &Value, path: &str) -> Vec<FieldError> {
     let metadata = template.get_or_null("metadata");
     let mut errors = check::labels(&format!("{path}.labels"), metadata, "labels");
     let at = format!("{path}.annotations");
-    errors.extend(crate::objectmeta::annotation_errors(metadata.get_or_null("annotations"), &at));
+    errors.extend(kijabi_model::objectmeta::annotation_errors(
+        metadata.get_or_null("annotations"),
+        &at,
+    ));
     errors.extend(annotations::validate(template, &at));
     errors.extend(validate_pod_spec(template.get_or_null("spec"), &format!("{path}.spec"), false));
     errors.extend(annotations::match_fields(template, &format!("{path}.spec")));
@@ -251,8 +254,8 @@ fn validate_dns_config(spec: &Value, path: &str) -> Vec<FieldError> {
 /// A DNS subdomain whose labels may start with an underscore and have some inside.
 fn subdomain_with_underscore(text: &str) -> Vec<String> {
     let mut wrong = Vec::new();
-    if text.len() > crate::name::SUBDOMAIN_LENGTH_MAX {
-        wrong.push(crate::name::too_long(crate::name::SUBDOMAIN_LENGTH_MAX));
+    if text.len() > kijabi_model::name::SUBDOMAIN_LENGTH_MAX {
+        wrong.push(kijabi_model::name::too_long(kijabi_model::name::SUBDOMAIN_LENGTH_MAX));
     }
     let label = |label: &str| {
         let label = label.strip_prefix('_').unwrap_or(label).replace('_', "-");
@@ -267,7 +270,7 @@ fn subdomain_with_underscore(text: &str) -> Vec<String> {
         let format = "_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?";
         let message = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', and must start and end with an alphanumeric character";
         let whole = format!("{format}(\\.{format})*");
-        wrong.push(crate::name::not_matching(message, &whole, &["example.com"]));
+        wrong.push(kijabi_model::name::not_matching(message, &whole, &["example.com"]));
     }
     wrong
 }

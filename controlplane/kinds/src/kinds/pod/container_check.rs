@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::volume_check::{descending_path, no_backsteps};
 use super::{check::required_enum, env_check, probe_check, resource_check, security_check};
-use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::Look;
 
@@ -254,7 +254,7 @@ fn validate_ports(container: &Value, path: &str) -> Vec<FieldError> {
         let path = format!("{path}[{index}]");
         let name = port.text("name");
         if !name.is_empty() {
-            let texts = crate::name::port_name(name);
+            let texts = kijabi_model::name::port_name(name);
             if texts.is_empty() && !names.insert(name) {
                 errors.push(FieldError::duplicate(format!("{path}.name"), &name.into()));
             }

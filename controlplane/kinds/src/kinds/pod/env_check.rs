@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::all_containers;
 use super::resources::amount;
 use super::volume_check::no_backsteps;
-use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::Look;
 
@@ -56,7 +56,7 @@ pub(super) fn env(container: &Value, path: &str) -> Vec<FieldError> {
         if name.is_empty() {
             errors.push(FieldError::required(format!("{path}.name"), ""));
         } else {
-            let texts = crate::name::env_var_name(name);
+            let texts = kijabi_model::name::env_var_name(name);
             errors.extend(check::texts(&format!("{path}.name"), name, texts));
         }
         if variable.has("valueFrom") {
@@ -117,7 +117,11 @@ fn validate_file_ref(of: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = check::required(path, of, &["key", "volumeName", "path"]);
     let (key, volume) = (of.text("key"), of.text("volumeName"));
     if !key.is_empty() {
-        errors.extend(check::texts(&format!("{path}.key"), key, crate::name::env_var_name(key)));
+        errors.extend(check::texts(
+            &format!("{path}.key"),
+            key,
+            kijabi_model::name::env_var_name(key),
+        ));
     }
     if !volume.is_empty() {
         errors.extend(check::dns_label(&format!("{path}.volumeName"), volume));
@@ -159,7 +163,7 @@ pub(super) fn env_from(container: &Value, path: &str) -> Vec<FieldError> {
         let path = format!("{path}[{index}]");
         let prefix = from.text("prefix");
         if !prefix.is_empty() {
-            let texts = crate::name::env_var_name(prefix);
+            let texts = kijabi_model::name::env_var_name(prefix);
             errors.extend(check::texts(&format!("{path}.prefix"), prefix, texts));
         }
         let kinds = ["configMapRef", "secretRef"];
@@ -207,7 +211,7 @@ pub(super) fn field_ref(of: &Value, fields: &[&str], path: &str) -> Vec<FieldErr
     if let Some((head, key)) = subscripted(field) {
         return match head {
             "metadata.annotations" => {
-                check::texts(path, key, crate::name::label_key(&key.to_lowercase()))
+                check::texts(path, key, kijabi_model::name::label_key(&key.to_lowercase()))
             }
             "metadata.labels" => check::qualified_name(path, key),
             _ => unknown(format!("field label does not support subscript: {field}")),

@@ -1,11 +1,11 @@
 //! Updates through `/ephemeralcontainers`. The containers themselves are validated with the rest of
 //! the spec.
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::annotations::MIRROR;
 use super::check;
-use crate::field::FieldError;
 use crate::kinds::check::only_new;
 use crate::kinds::equality::same_at;
 use crate::kinds::golang;

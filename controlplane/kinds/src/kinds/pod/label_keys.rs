@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::placement_check::{PREFERRED, REQUIRED};
-use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::{EditFields, Look};
 

@@ -23,12 +23,12 @@ mod volume_warning;
 pub(crate) mod warning;
 
 use jiff::Timestamp;
+use kijabi_model::codec::fold::Fold;
+use kijabi_model::codec::special::{Precision, time_value};
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::look::{EditFields, Look, bump_generation_for};
-use crate::codec::fold::Fold;
-use crate::codec::special::{Precision, time_value};
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 pub use ephemeral::{prepare_ephemeral, validate_ephemeral};

@@ -2,11 +2,11 @@
 
 use std::sync::LazyLock;
 
+use kijabi_model::field::FieldError;
 use regex::Regex;
 use serde_json::Value;
 
 use super::all_containers;
-use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::Look;
 

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::label_keys;
-use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::{Look, Repeats};
 use crate::kinds::node;
@@ -113,7 +113,7 @@ fn validate_node_requirement(
     errors.extend(check::qualified_name(&format!("{path}.key"), requirement.text("key")));
     for (index, value) in values.iter().enumerate().filter(|_| is_required) {
         let value = value.as_str().unwrap_or("");
-        let texts = crate::name::label_value(value);
+        let texts = kijabi_model::name::label_value(value);
         errors.extend(check::texts(&format!("{at}[{index}]"), value, texts));
     }
     errors
@@ -180,7 +180,7 @@ pub(crate) fn tolerations(spec: &Value, path: &str) -> Vec<FieldError> {
         }
         match operator {
             "Equal" | "" => {
-                let texts = crate::name::label_value(value);
+                let texts = kijabi_model::name::label_value(value);
                 if !texts.is_empty() {
                     errors.push(check::invalid(at, value, &texts.join(";")));
                 }

@@ -3,10 +3,10 @@
 
 use std::sync::LazyLock;
 
+use kijabi_model::field::FieldError;
 use regex::Regex;
 use serde_json::Value;
 
-use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::Look;
 

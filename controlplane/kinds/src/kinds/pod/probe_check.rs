@@ -1,9 +1,9 @@
 //! Validation of probes and lifecycle hooks. Only a readiness probe may have a `successThreshold`
 //! above 1.
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
-use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::Look;
 
@@ -116,7 +116,7 @@ fn validate_http_get(action: &Value, path: &str) -> Vec<FieldError> {
     errors.extend(check::one_of(&format!("{path}.scheme"), action.text("scheme"), &schemes));
     for header in action.list("httpHeaders") {
         let name = header.text("name");
-        let texts = crate::name::http_header_name(name);
+        let texts = kijabi_model::name::http_header_name(name);
         errors.extend(check::texts(&format!("{path}.httpHeaders"), name, texts));
     }
     errors

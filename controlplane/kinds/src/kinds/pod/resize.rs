@@ -1,9 +1,9 @@
 //! Updates through the `resize` subresource (KEP-1287): CPU and memory only.
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::resources::qos_class;
-use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::check::only_new;
 use crate::kinds::look::{EditFields, Look, bump_generation_for, same};

@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kijabi_model::field::FieldError;
+use kijabi_model::quantity::Quantity;
 use serde_json::Value;
 
 use super::resources::{amount, of_containers};
-use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::Look;
-use crate::quantity::Quantity;
 
 const STANDARD: &[&str] = &[
     "cpu",
@@ -58,7 +58,7 @@ fn is_native(name: &str) -> bool {
 pub(crate) fn is_extended(name: &str) -> bool {
     !is_native(name)
         && !name.starts_with("requests.")
-        && crate::name::label_key(&format!("requests.{name}")).is_empty()
+        && kijabi_model::name::label_key(&format!("requests.{name}")).is_empty()
 }
 
 pub(crate) fn may_overcommit(name: &str) -> bool {

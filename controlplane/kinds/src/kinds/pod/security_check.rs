@@ -2,11 +2,11 @@
 //!
 //! Host namespaces are checked here too: the internal type has them in the security context.
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::volume_check::descending_path;
 use super::{all_containers, os_check};
-use crate::field::FieldError;
 use crate::kinds::look::{Look, Repeats};
 use crate::kinds::{check, golang};
 

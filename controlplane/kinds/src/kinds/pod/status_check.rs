@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::annotations;
-use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::{Look, Repeats};
 

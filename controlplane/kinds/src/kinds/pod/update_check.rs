@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::annotations;
 use super::placement_check::REQUIRED;
-use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::equality::same_at;
 use crate::kinds::golang;

@@ -2,6 +2,8 @@
 //!
 //! An invalid volume counts as undefined, so its mounts are also reported as "not found".
 
+use kijabi_model::field::FieldError;
+use kijabi_model::objectmeta::annotation_errors;
 use serde_json::Value;
 
 use super::certificate_check;
@@ -9,11 +11,9 @@ use super::container_check::Volumes;
 use super::env_check::{FILE_FIELDS, field_ref, resource_ref};
 use super::plugin_volume_check::plugin_source;
 use super::resources::amount;
-use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::Look;
 use crate::kinds::persistentvolumeclaim::claim_spec;
-use crate::objectmeta::annotation_errors;
 
 /// The volume sources in Kubernetes' validation order, each with its required string fields.
 const SOURCES: &[(&str, &[&str])] = &[
@@ -323,10 +323,10 @@ pub(crate) fn driver_name(driver: &str, path: &str) -> Vec<FieldError> {
         return vec![FieldError::required(path, "")];
     }
     let mut errors = Vec::new();
-    if driver.len() > crate::name::LABEL_LENGTH_MAX {
-        errors.push(check::too_long(path, crate::name::LABEL_LENGTH_MAX));
+    if driver.len() > kijabi_model::name::LABEL_LENGTH_MAX {
+        errors.push(check::too_long(path, kijabi_model::name::LABEL_LENGTH_MAX));
     }
-    let texts = crate::name::dns1123_subdomain(&driver.to_lowercase());
+    let texts = kijabi_model::name::dns1123_subdomain(&driver.to_lowercase());
     errors.extend(check::texts(path, driver, texts));
     errors
 }
@@ -364,7 +364,7 @@ pub(super) fn claim_names(pod: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (index, (volume, claim)) in volumes.iter().zip(&made).enumerate() {
         if let Some(claim) =
-            claim.as_ref().filter(|claim| claim.len() > crate::name::SUBDOMAIN_LENGTH_MAX)
+            claim.as_ref().filter(|claim| claim.len() > kijabi_model::name::SUBDOMAIN_LENGTH_MAX)
         {
             let detail = format!("PVC name {claim:?}: must be no more than 253 characters");
             errors.push(check::invalid(

@@ -1,10 +1,10 @@
 //! Warnings about a pod's volumes: deprecated or removed plugins, and files that would overwrite
 //! each other.
 
+use kijabi_model::field::go_quoted;
 use serde_json::Value;
 
 use super::warning::{COMPARED_MAX, fractional_bytes};
-use crate::field::go_quoted;
 use crate::kinds::look::Look;
 
 /// The field, its name in the warning, and what became of the plugin.

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
+use kijabi_model::field::go_quoted;
 use serde_json::Value;
 
 use super::annotations::{APPARMOR, SECCOMP_CONTAINER, SECCOMP_POD};
 use super::placement_check::{PREFERRED, REQUIRED};
 use super::resources::amount;
 use super::volume_warning;
-use crate::field::go_quoted;
 use crate::kinds::check;
 use crate::kinds::look::{Look, Repeats};
 
@@ -63,7 +63,7 @@ pub(crate) fn template(template: &Value, prefix: &str) -> Vec<String> {
 }
 
 fn dns_label_warning(object: &Value, use_of_it: &str) -> Vec<String> {
-    let wrong = crate::name::dns1123_label(object["metadata"].text("name"));
+    let wrong = kijabi_model::name::dns1123_label(object["metadata"].text("name"));
     if wrong.is_empty() {
         return Vec::new();
     }
@@ -201,7 +201,7 @@ fn node_selector_term(term: &Value, path: &str) -> Vec<String> {
         all.extend(deprecated_label(key).map(|why| format!("{path}.key: {key} is {why}")));
         for (path, value) in items(one, &path, "values") {
             let value = value.as_str().unwrap_or_default();
-            let wrong = crate::name::label_value(value).into_iter();
+            let wrong = kijabi_model::name::label_value(value).into_iter();
             all.extend(wrong.map(|why| format!("{path}: {value} is invalid, {why}")));
         }
     }

@@ -6,12 +6,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use kijabi_credentials::pod_certificate::{KeyType, StubRequest};
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::certificatesigningrequest::signer_name;
 use super::look::{EditFields as _, Look as _};
 use super::{check, show};
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The minimum lifetime of a certificate.

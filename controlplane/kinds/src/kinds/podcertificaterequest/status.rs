@@ -2,10 +2,10 @@
 //! permission, and that `notBefore` is close to the current time.
 
 use kijabi_credentials::pod_certificate::{Block, Certificate, blocks};
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::{SECONDS_MIN, requested_key};
-use crate::field::FieldError;
 use crate::kinds::look::{Look as _, same};
 use crate::kinds::{check, conditions, show};
 

@@ -1,12 +1,12 @@
 //! Validation of a `requestPolicy`: the portions in which claims share a device's capacity.
 
+use kijabi_model::field::FieldError;
+use kijabi_model::quantity::Quantity;
 use serde_json::Value;
 
-use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::Look as _;
 use crate::kinds::pod::amount;
-use crate::quantity::Quantity;
 
 const VALUES_MAX: usize = 10;
 

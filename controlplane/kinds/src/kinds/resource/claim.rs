@@ -1,17 +1,17 @@
 //! ResourceClaims and ResourceClaimTemplates: requests for devices. Their spec is immutable.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
+use kijabi_model::objectmeta::{annotation_errors, label_errors};
 use serde_json::{Value, json};
 
 use super::{
     ITEMS_MAX, TAINT_EFFECTS, TAINTS_MAX, claim_status, each, each_unique, validate_configuration,
     validate_label_field, validate_qualified_name, validate_selector, validate_taint_value,
 };
-use crate::field::FieldError;
 use crate::kind::Strategy;
 use crate::kinds::look::{EditFields, Look};
 use crate::kinds::{check, show};
-use crate::objectmeta::{annotation_errors, label_errors};
 
 const SUBREQUESTS_MAX: usize = 8;
 

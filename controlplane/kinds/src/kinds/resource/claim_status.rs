@@ -1,5 +1,6 @@
 //! Validation of a ResourceClaim's status: its allocation, consumers and device reports.
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::claim::request_reference;
@@ -7,7 +8,6 @@ use super::{
     ITEMS_MAX, each, each_unique, required_enum, validate_configuration, validate_label_field,
     validate_payload, validate_pool_name,
 };
-use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::equality::same_at;
 use crate::kinds::look::{Look, Repeats};

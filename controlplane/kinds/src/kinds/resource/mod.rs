@@ -8,16 +8,16 @@ pub(crate) mod slice;
 pub(crate) mod taint_rule;
 
 use jiff::Timestamp;
+use kijabi_cel::DeviceSelector;
+use kijabi_model::field::FieldError;
+use kijabi_model::name;
 use serde_json::Value;
 
 use super::look::{EditFields, Look, Repeats, bump_generation_for};
 use super::pod::resource_check::is_extended;
 use super::pod::volume_check::driver_name;
 use super::{check, show};
-use crate::cel::DeviceSelector;
-use crate::field::FieldError;
 use crate::kind::Strategy;
-use crate::name;
 
 /// The limit of most lists: requests, selectors, constraints, configurations, results.
 const ITEMS_MAX: usize = 32;

@@ -1,14 +1,14 @@
 //! ResourceSlices: the devices that a driver publishes, and the nodes that can use them.
 
 use jiff::Timestamp;
+use kijabi_cel::Version;
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::{
     ITEMS_MAX, TAINTS_MAX, capacity, each, each_unique, validate_binding_conditions,
     validate_label_field, validate_pool_name, validate_qualified_name, validate_taint,
 };
-use crate::cel::Version;
-use crate::field::FieldError;
 use crate::kind::Strategy;
 use crate::kinds::look::{EditFields, Look, bump_generation_for};
 use crate::kinds::pod::placement_check::node_selector;

@@ -1,10 +1,10 @@
 //! DeviceTaintRules: taints that an administrator puts on the devices of any driver.
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::{validate_label_field, validate_pool_name, validate_taint};
-use crate::field::FieldError;
 use crate::kind::Strategy;
 use crate::kinds::look::{EditFields as _, Look as _, bump_generation_for};
 use crate::kinds::pod::volume_check::driver_name;

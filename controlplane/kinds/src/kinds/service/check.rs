@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::{is_externally_accessible, is_headless, needs_health_check_port};
-use crate::field::FieldError;
 use crate::kinds::look::Look;
 use crate::kinds::{check, golang};
 

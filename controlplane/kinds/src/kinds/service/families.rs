@@ -5,10 +5,10 @@
 //! errors come alone. Families are defaulted only where it would, so that errors show what was
 //! sent.
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::{is_headless, needs_cluster_ip};
-use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::{EditFields, Look, Repeats};
 

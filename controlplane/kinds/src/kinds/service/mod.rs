@@ -12,11 +12,11 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
+use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::look::{EditFields, Look, same};
 use super::show::{self, NONE, or};
-use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The strategy for Services in an IPv4-only cluster.

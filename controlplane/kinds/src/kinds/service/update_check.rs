@@ -2,10 +2,10 @@
 //!
 //! The primary cluster IP and family are immutable. The secondary ones follow `ipFamilyPolicy`.
 
+use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::{is_headless, needs_health_check_port};
-use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::{Look, same};
 

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::ContainerExtendedResourceRequest;
 use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
 use kijabi_client::Key;
+use kijabi_client::node_selector::NodeSelector;
 use kijabi_client::resource_claims::{
     CONSUMERS_MAX, ClaimName, allocation_of, check_owner, consumers_of, is_reserved_for,
 };
@@ -34,7 +35,6 @@ use crate::framework::{Filter, Plugin, Reason, Refusal, Score, View, normalize_t
 use crate::limits;
 use crate::node::Node;
 use crate::pod::PodInfo;
-use crate::selector::NodeSelector;
 
 /// Claims that have to be allocated.
 #[derive(Clone, Default)]

@@ -10,9 +10,9 @@ pub(crate) mod scrub;
 
 use std::time::Duration;
 
+use kijabi_common::clock::{self, Instant};
 use kijabi_proto::command::command::Request;
 use kijabi_proto::etcdserverpb as pb;
-use kijabi_store_base::clock::{self, Instant};
 
 use crate::base::ids::{LogIndex, MemberId};
 use crate::config::Config;

@@ -8,10 +8,10 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use kijabi_common::clock::{self, Instant};
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_disk::fault::{Fault, Kind};
 use kijabi_disk::wal::Wal;
-use kijabi_store_base::clock::{self, Instant};
-use kijabi_store_base::tasks::{self, Shutdown};
 
 use crate::base::disk_space::Level;
 use crate::base::storage_health::{IO_ERROR_TIMEOUTS, ScrubResult};

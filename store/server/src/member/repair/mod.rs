@@ -14,11 +14,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kijabi_common::clock;
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_disk::fault::{Fault, Kind};
 use kijabi_disk::vfs::RealVfs;
 use kijabi_disk::wal::{Inspection, WalOptions};
-use kijabi_store_base::clock;
-use kijabi_store_base::tasks::{self, Shutdown};
 
 use peer_probe::{PeerProbe, Removed};
 pub(crate) use peers_file::PeersFile;

@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
+use kijabi_common::clock::{self, Instant};
 use kijabi_disk::fault::Fault;
 use kijabi_proto::command::MembersResponse;
 use kijabi_proto::etcdserverpb::Member;
-use kijabi_store_base::clock::{self, Instant};
 
 use super::peers_file::PeersFile;
 use crate::base::ids::{MemberId, Term};

@@ -3,8 +3,8 @@
 
 use std::path::PathBuf;
 
+use kijabi_common::tasks;
 use kijabi_disk::small;
-use kijabi_store_base::tasks;
 use tokio::sync::watch;
 
 use crate::base::identity::Identity;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use kijabi_store_base::clock;
+use kijabi_common::clock;
 
 use crate::base::fatal::Fatal;
 use crate::base::ids::MemberId;

@@ -16,9 +16,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kijabi_common::{clock, rng, tasks};
 use kijabi_disk::lock::DataDir;
 use kijabi_disk::small;
-use kijabi_store_base::{clock, rng, tasks};
 use tower::BoxError;
 
 pub use self::dry_run::{DryRun, dry_run};

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{Stream, TryStreamExt as _};
+use kijabi_common::clock;
 use kijabi_disk::fault::{Fault, Kind};
 use kijabi_disk::snapshot::{Checkpoint, Encoder, StateHome};
 use kijabi_disk::state::State;
@@ -20,7 +21,7 @@ use kijabi_machine::standby::allows_readers;
 use kijabi_machine::state::{StateBatch, StateError, StateOp, StateView, Table};
 use kijabi_machine::{CompactionBegun, Machine, Outcome, Settings};
 use kijabi_proto::command::{Batch, MemberAttributes};
-use kijabi_store_base::{check, clock, holds};
+use kijabi_store_base::{check, holds};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{OptionalSend, Snapshot};
 use parking_lot::RwLock;
@@ -179,8 +180,7 @@ impl Applier {
 
     /// Takes a checkpoint. Applying continues meanwhile, since a slow disk needs many seconds.
     pub(crate) async fn checkpoint(&self) -> Result<Checkpoint, Fault> {
-        let (home, name) =
-            (self.0.home.clone(), kijabi_store_base::rng::positive_i64().to_string());
+        let (home, name) = (self.0.home.clone(), kijabi_common::rng::positive_i64().to_string());
         self.persist(move |state| home.checkpoint(state, &name)).await
     }
 
@@ -190,7 +190,7 @@ impl Applier {
         work: impl FnOnce(&State) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, Fault> {
         let (state, finished) = (self.state(), Arc::clone(&self.0.checkpoints));
-        let task = kijabi_store_base::tasks::blocking(move || {
+        let task = kijabi_common::tasks::blocking(move || {
             let result = work(&state);
             finished.fetch_add(1, Ordering::Relaxed);
             result.map_err(|error| state.fault_behind(error))
@@ -218,7 +218,7 @@ impl Applier {
     /// Opens a received snapshot next to the current state.
     async fn stage_snapshot(&self, snapshot: SnapshotData) -> io::Result<(Arc<State>, Machine)> {
         let (home, settings) = (self.0.home.clone(), self.0.settings);
-        let opened = kijabi_store_base::tasks::blocking(move || {
+        let opened = kijabi_common::tasks::blocking(move || {
             let received = match snapshot {
                 SnapshotData::Received(checkpoint) => checkpoint,
                 SnapshotData::Local(view) => receive_locally(&home, view.view())?,
@@ -239,7 +239,7 @@ impl Applier {
     ) -> io::Result<()> {
         let inner = &*self.0;
         let (home, staged) = (inner.home.clone(), Arc::clone(&state));
-        kijabi_store_base::tasks::blocking(move || home.adopt(&staged))
+        kijabi_common::tasks::blocking(move || home.adopt(&staged))
             .await?
             .map_err(io::Error::other)?;
         let old = self.state();
@@ -261,7 +261,7 @@ impl Applier {
             inner.machine.views().mark_outdated();
         }
         // Closing blocks on the disk.
-        let closing = kijabi_store_base::tasks::blocking(move || drop(old));
+        let closing = kijabi_common::tasks::blocking(move || drop(old));
         let log_id = meta.last_log_id.map_or((Term(0), 0), |id| (id.leader_id.term, id.index));
         inner.hooks.snapshot_installed(log_id, inner.machine.read().revision());
         Ok(closing.await?)
@@ -275,16 +275,17 @@ impl Applier {
         }
         let this = self.clone();
         if decoded.is_bounded() {
-            return kijabi_store_base::tasks::spawn("apply", async move {
-                this.apply_decoded(&decoded)
-            })
+            return kijabi_common::tasks::spawn(
+                "apply",
+                async move { this.apply_decoded(&decoded) },
+            )
             .await?;
         }
         self.0.unbounded_index.store(decoded.log_id.index, Ordering::Relaxed);
         if let Some(parts) = self.parts_to_install(&decoded) {
             return Box::pin(self.install_parts(decoded, parts)).await;
         }
-        kijabi_store_base::tasks::blocking(move || this.apply_decoded(&decoded)).await?
+        kijabi_common::tasks::blocking(move || this.apply_decoded(&decoded)).await?
     }
 
     /// Whether the entry being applied at `index` may be slow even on a healthy disk.
@@ -435,7 +436,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
         // Flush now, or closing the old state would do it later. A failure is harmless, since its
         // data is being replaced.
         let old = self.state();
-        let flushing = kijabi_store_base::tasks::blocking(move || drop(old.flush()));
+        let flushing = kijabi_common::tasks::blocking(move || drop(old.flush()));
         let replacing = async {
             let (state, machine) = self.stage_snapshot(snapshot).await?;
             if Self::meta(&*state)?.last_log_id != meta.last_log_id {

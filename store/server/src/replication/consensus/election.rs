@@ -8,8 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_store_base::backoff::jitter;
-use kijabi_store_base::clock::{self, Instant};
+use kijabi_common::backoff::jitter;
+use kijabi_common::clock::{self, Instant};
 use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
 

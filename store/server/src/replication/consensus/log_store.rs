@@ -9,8 +9,9 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 
 use futures::Stream;
+use kijabi_common::tasks;
 use kijabi_disk::wal::{Wal, WalError, Writes};
-use kijabi_store_base::{holds, tasks};
+use kijabi_store_base::holds;
 use openraft::OptionalSend;
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};

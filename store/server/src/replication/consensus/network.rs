@@ -211,7 +211,7 @@ impl Connection {
     ) -> Rpc<AppendResult<TypeConfig>> {
         let message = wire::from_append(request)
             .map_err(|error| self.rpc_error(&Status::internal(error.to_string())))?;
-        let started = kijabi_store_base::clock::now();
+        let started = kijabi_common::clock::now();
         let (mut message, space) = (tonic::Request::new(message), &self.network.space);
         message.metadata_mut().insert(DISK_FULL, u16::from(space.refuses_writes()).into());
         let target = self.target;
@@ -403,7 +403,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let (parts, reading) = snapshot::stream_parts(head, view);
         let parts = tokio_stream::wrappers::ReceiverStream::new(parts);
         let (parts, stalled) = snapshot::watch_progress(parts, SNAPSHOT_IDLE_MAX);
-        let started = kijabi_store_base::clock::now();
+        let started = kijabi_common::clock::now();
         let _in_flight = self.network.metrics.peers.sending_snapshot(self.target);
         let (mut cancel, mut bulk) = (std::pin::pin!(cancel), (self.link.snapshot_client)());
         let response = tokio::select! {

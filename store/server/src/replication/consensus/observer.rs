@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use kijabi_store_base::clock::{self, Instant};
+use kijabi_common::clock::{self, Instant};
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use openraft::{Instant as _, ServerState};
 use tokio::sync::watch;

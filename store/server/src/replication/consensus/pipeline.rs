@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
+use kijabi_common::clock::{self, Instant};
 use kijabi_proto::peer as pb;
-use kijabi_store_base::clock::{self, Instant};
 use openraft::raft::{AppendEntriesRequest, AppendResult};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -275,7 +275,7 @@ fn leader_commit(request: &Request) -> LogIndex {
 
 #[cfg(test)]
 mod tests {
-    use kijabi_store_base::tasks;
+    use kijabi_common::tasks;
     use openraft::EntryPayload;
     use tokio::sync::mpsc;
     use tokio_stream::wrappers::ReceiverStream;

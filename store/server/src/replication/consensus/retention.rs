@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use kijabi_store_base::clock::{self, Instant};
+use kijabi_common::clock::{self, Instant};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

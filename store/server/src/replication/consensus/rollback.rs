@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use kijabi_store_base::clock::{self, Instant};
+use kijabi_common::clock::{self, Instant};
 use openraft::RaftMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use kijabi_common::clock;
 use kijabi_disk::snapshot::StateHome;
 use kijabi_disk::vfs::RealVfs;
 use kijabi_disk::wal::{Wal, WalOptions};
 use kijabi_machine::{Machine, Settings};
-use kijabi_store_base::clock;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 

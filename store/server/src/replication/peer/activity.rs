@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use kijabi_store_base::backoff::Backoff;
-use kijabi_store_base::clock::{self, Instant};
+use kijabi_common::backoff::Backoff;
+use kijabi_common::clock::{self, Instant};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::{Code, Status};

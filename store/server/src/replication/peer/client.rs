@@ -9,12 +9,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _};
+use kijabi_common::{clock, tasks};
 use kijabi_proto::command::membership_client::MembershipClient;
 use kijabi_proto::command::{MembersRequest, MembersResponse};
 use kijabi_proto::peer as pb;
 use kijabi_proto::peer::peer_client::PeerClient;
 use kijabi_proto::peer::tunnel_client::TunnelClient;
-use kijabi_store_base::{clock, tasks};
 use parking_lot::{Mutex, RwLock};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::interceptor::InterceptedService;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
+use kijabi_common::clock::{self, Instant};
 use kijabi_proto::peer as pb;
-use kijabi_store_base::clock::{self, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;

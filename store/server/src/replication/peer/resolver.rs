@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
-use kijabi_store_base::tasks;
+use kijabi_common::tasks;
 use parking_lot::Mutex;
 
 /// How long to wait for a lookup before falling back to the cache.

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use futures::{Stream, StreamExt as _};
+use kijabi_common::tasks;
 use kijabi_disk::snapshot::{Checkpoint, Encoder, StateHome};
 use kijabi_proto::peer as pb;
 use kijabi_proto::peer::snapshot_part::Part;
-use kijabi_store_base::tasks;
 use tokio::sync::{Notify, mpsc};
 
 use crate::base::limits::{SNAPSHOT_PART_BYTES_MAX, SNAPSHOT_PARTS_AHEAD_MAX};

@@ -5,9 +5,9 @@ use std::convert::Infallible;
 
 use futures::future::try_join_all;
 use futures::stream::{BoxStream, FuturesUnordered, StreamExt as _};
+use kijabi_common::clock;
 use kijabi_proto::peer::Chunk;
 use kijabi_proto::peer::tunnel_server::Tunnel;
-use kijabi_store_base::clock;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::{PeerService, sender};

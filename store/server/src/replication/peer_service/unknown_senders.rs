@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use kijabi_common::tasks;
 use kijabi_proto::command::MembersResponse;
-use kijabi_store_base::tasks;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use kijabi_common::clock;
 use kijabi_pki::jws::{self, Algorithm, KeyError, Keys, Token};
-use kijabi_store_base::clock;
 use serde_json::json;
 
 use crate::config::parse_duration;

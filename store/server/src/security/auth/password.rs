@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use kijabi_store_base::{rng, tasks};
+use kijabi_common::{rng, tasks};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
 

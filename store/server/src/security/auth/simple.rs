@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_store_base::clock::{self, Instant};
-use kijabi_store_base::rng;
+use kijabi_common::clock::{self, Instant};
+use kijabi_common::rng;
 use parking_lot::RwLock;
 
 use crate::base::limits::SIMPLE_TOKENS_MAX;

@@ -5,8 +5,8 @@
 
 use std::path::Path;
 
+use kijabi_common::clock;
 use kijabi_net::x509::{key_objection, signature_algorithm};
-use kijabi_store_base::clock;
 use rustls::crypto::CryptoProvider;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use x509_parser::certificate::X509Certificate;

@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use kijabi_store_base::tasks;
+use kijabi_common::tasks;
 
 use super::names::CertNames;
 

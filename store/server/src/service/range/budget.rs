@@ -9,10 +9,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kijabi_common::tasks;
 use kijabi_store_base::limits::{
     LARGE_RANGES_MAX, RANGE_MEMORY_BYTES_MAX, RANGE_ROWS_BYTES_MAX, RANGE_WAITERS_MAX,
 };
-use kijabi_store_base::tasks;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kijabi_store_base::clock;
+use kijabi_common::clock;
 use kijabi_store_base::limits::{RANGE_PIECE_BYTES, RANGE_PIECES_READY_MAX};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tonic::Status;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use http_body_util::BodyExt as _;
+use kijabi_common::tasks;
 use kijabi_machine::Settings;
 use kijabi_machine::state::MemoryState;
 use kijabi_proto::command::command::Request as Command;
@@ -11,7 +12,6 @@ use kijabi_proto::command::{Batch, Command as Entry};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kijabi_proto::etcdserverpb::request_op::Request as Op;
-use kijabi_store_base::tasks;
 use prost::Message as _;
 
 use super::*;
@@ -265,7 +265,7 @@ async fn stalled_clients_block_no_reads_and_lose_no_data() {
     for _ in 0..30 {
         paused.push(fixture.stream(&request, 1 << 20).await);
     }
-    let started = kijabi_store_base::clock::now();
+    let started = kijabi_common::clock::now();
     assert_eq!(fixture.unary(&request).await, fixture.expected(&request));
     assert_eq!(started.elapsed(), Duration::ZERO);
     tokio::time::sleep(Duration::from_secs(600)).await;

@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kijabi_common::tasks::Shutdown;
 use kijabi_disk::fault::{Fault, Kind};
 use kijabi_disk::reach::Reach;
 use kijabi_disk::snapshot::StateHome;
@@ -15,7 +16,6 @@ use kijabi_disk::space;
 use kijabi_disk::vfs::{RealVfs, Vfs as _};
 use kijabi_disk::wal::{Inspection, LogId, Wal, WalError, WalOptions};
 use kijabi_machine::state::Table;
-use kijabi_store_base::tasks::Shutdown;
 
 pub(crate) use self::repair_state::{DAMAGED_COPY_PREFIX, HardStateFloor, RepairState};
 use crate::base::limits::LOG_FREE_SEGMENTS_MIN;

@@ -60,8 +60,8 @@ impl MemberFiles {
             return Ok(());
         }
         let existing = expected.clone().filter(|_| self.has_log());
-        let id = existing
-            .unwrap_or_else(|| kijabi_store_base::rng::positive_i64().to_string().into_bytes());
+        let id =
+            existing.unwrap_or_else(|| kijabi_common::rng::positive_i64().to_string().into_bytes());
         // The WAL's copy first: after a crash in between, either the WAL or the member's id is
         // missing, so there is no false mismatch.
         for (directory, actual) in [(&self.wal, load(&self.wal)?), (&self.member, expected)] {

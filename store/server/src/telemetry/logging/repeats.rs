@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::time::Duration;
 
-use kijabi_store_base::clock::{self, Instant};
+use kijabi_common::clock::{self, Instant};
 use parking_lot::Mutex;
 
 /// Burst size for each kind of line.

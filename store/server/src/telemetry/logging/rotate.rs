@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use jiff::tz::TimeZone;
-use kijabi_store_base::clock;
+use kijabi_common::clock;
 
 use crate::config::Rotation;
 

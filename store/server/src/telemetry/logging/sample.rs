@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use kijabi_store_base::clock;
+use kijabi_common::clock;
 use parking_lot::Mutex;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::Layer;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use kijabi_common::clock::{self, Instant};
 use kijabi_machine::Machine;
-use kijabi_store_base::clock::{self, Instant};
 use prometheus::{
     HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
 };

@@ -1,6 +1,6 @@
 //! How long watch streams take to queue their responses, under the names of etcd 3.7.
 
-use kijabi_store_base::clock::Instant;
+use kijabi_common::clock::Instant;
 use prometheus::{Histogram, HistogramOpts, Registry, exponential_buckets};
 
 #[derive(Debug)]

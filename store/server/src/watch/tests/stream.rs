@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use http_body_util::BodyExt as _;
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_proto::etcdserverpb::{WatchRequest, WatchResponse};
 use kijabi_store_base::limits::WATCH_STREAM_QUEUE_MAX;
-use kijabi_store_base::tasks::{self, Shutdown};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;

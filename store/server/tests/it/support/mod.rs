@@ -15,8 +15,8 @@ pub(crate) mod tls_client;
 use std::time::Duration;
 
 use etcd_client::Client;
+use kijabi_common::clock;
 use kijabi_server::{Config, Member};
-use kijabi_store_base::clock;
 
 /// Timeout for anything that must eventually happen.
 pub const TIMEOUT: Duration = Duration::from_secs(60);

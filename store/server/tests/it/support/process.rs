@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use kijabi_common::tasks;
 use kijabi_server::{Config, Member};
-use kijabi_store_base::tasks;
 use tokio::runtime::{Builder, Runtime};
 
 /// A member on its own runtime, so that dropping the runtime simulates a kill.

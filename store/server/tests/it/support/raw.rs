@@ -18,7 +18,7 @@ pub async fn call(url: &str, headers: &[(&str, &str)], message: Vec<u8>) -> (Str
     let handshake =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
     let (mut sender, connection) = handshake.await.unwrap();
-    let _connection = kijabi_store_base::tasks::spawn("test client", connection);
+    let _connection = kijabi_common::tasks::spawn("test client", connection);
     let first = Ok::<_, Infallible>(Frame::data(Bytes::from(message)));
     let body = futures::stream::iter([first]).chain(futures::stream::pending());
     let mut request = http::Request::post(url)

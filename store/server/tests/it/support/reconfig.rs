@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use etcd_client::{Client, GetOptions, MemberAddOptions};
+use kijabi_common::tasks;
 use kijabi_server::{Config, Member};
-use kijabi_store_base::tasks;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 

@@ -31,7 +31,7 @@ pub(crate) async fn send(member: &Member, request: Request<Full<Bytes>>) -> Resp
     let stream = TcpStream::connect(member.client_addrs()[0]).await.unwrap();
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
-    let _connection = kijabi_store_base::tasks::spawn("test client", connection);
+    let _connection = kijabi_common::tasks::spawn("test client", connection);
     tokio::time::timeout(TIMEOUT, sender.send_request(request)).await.unwrap().unwrap()
 }
 

@@ -193,7 +193,7 @@ impl Kms {
             return refuse("name", &name, &why);
         }
         let timeout = timeout.unwrap_or_else(|| "3s".into());
-        let parsed = kijabi_common::duration::parse(&timeout).ok();
+        let parsed = kijabi_duration::parse(&timeout).ok();
         let Some(parsed) = parsed.filter(|time| !time.is_zero()) else {
             return refuse("timeout", &timeout, "timeout should be a positive value");
         };

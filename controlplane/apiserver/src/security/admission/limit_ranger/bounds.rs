@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use kijabi_kinds::kinds::pod::whole_pod;
-use kijabi_kinds::quantity::Quantity;
+use kijabi_model::quantity::Quantity;
 use serde_json::Value;
 
 use super::view::{Amount, Bound, Item, Limits, Rule};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use kijabi_kinds::kinds::pod::amount;
-use kijabi_kinds::quantity::Quantity;
+use kijabi_model::quantity::Quantity;
 use parking_lot::RwLock;
 use serde_json::Value;
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use kijabi_kinds::well_known::{APPARMOR as ARMOR_ANNOTATION, SECCOMP_CONTAINER, SECCOMP_POD};
+use kijabi_model::well_known::{APPARMOR as ARMOR_ANNOTATION, SECCOMP_CONTAINER, SECCOMP_POD};
 use serde_json::Value;
 
 use super::checks::{

@@ -10,7 +10,7 @@ use super::policy::{Level, LevelVersion, Version};
 use super::restricted;
 
 /// The version that `latest` means.
-const NEWEST: u32 = kijabi_kinds::version::MINOR;
+const NEWEST: u32 = kijabi_model::version::MINOR;
 
 /// A failed check.
 #[derive(Clone, Debug, PartialEq, Eq)]

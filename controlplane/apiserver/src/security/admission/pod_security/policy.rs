@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 
-use kijabi_kinds::field::FieldError;
+use kijabi_model::field::FieldError;
 use parking_lot::RwLock;
 use serde::Deserialize;
 use serde_json::Value;

@@ -11,7 +11,7 @@ mod view;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use kijabi_kinds::cel;
+use kijabi_cel as cel;
 use kijabi_kinds::kind::KindRef;
 use kijabi_kinds::policy::Subject;
 use serde_json::Value;

@@ -1,11 +1,12 @@
 //! MutatingAdmissionPolicy: applies the policies in order, and reinvokes those that ask for it.
 
 use futures::future::BoxFuture;
+use kijabi_cel as cel;
 use kijabi_kinds::kind::Kind;
-use kijabi_kinds::managed::{Rules, merge_fields};
-use kijabi_kinds::patch::PatchError;
 use kijabi_kinds::policy::{MutatingPolicy, PolicyPatch};
-use kijabi_kinds::{cel, codec};
+use kijabi_model::codec;
+use kijabi_model::managed::{Rules, merge_fields};
+use kijabi_model::patch::PatchError;
 use serde_json::Value;
 
 use super::{Activation, Invocation, Source};

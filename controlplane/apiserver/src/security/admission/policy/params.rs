@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kijabi_kinds::field::FieldError;
 use kijabi_kinds::kind::KindRef;
-use kijabi_kinds::selector::LabelSelector;
+use kijabi_model::field::FieldError;
+use kijabi_model::selector::LabelSelector;
 use serde_json::{Value, json};
 
 use super::view::ParamKind;

@@ -123,7 +123,7 @@ impl Validating {
                 }
             };
             let activation = Activation::new(&question, &form, object, &namespace).await?;
-            let judge = |authorizer: &dyn kijabi_kinds::cel::Authorizer| {
+            let judge = |authorizer: &dyn kijabi_cel::Authorizer| {
                 policy.program.judge(&activation.subject(&params, authorizer))
             };
             let verdict = cel_authorizer.evaluate(judge).await;

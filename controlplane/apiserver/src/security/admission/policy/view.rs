@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use kijabi_kinds::policy::{MutatingPolicy, ValidatingPolicy};
-use kijabi_kinds::selector::SelectorError;
+use kijabi_model::selector::SelectorError;
 use parking_lot::RwLock;
 use serde_json::Value;
 

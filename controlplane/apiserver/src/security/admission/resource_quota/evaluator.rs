@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use kijabi_common::tasks;
-use kijabi_kinds::quota::{self, Charge, Quota};
+use kijabi_model::quota::{self, Charge, Quota};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 

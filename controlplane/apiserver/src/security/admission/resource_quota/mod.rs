@@ -1,4 +1,4 @@
-//! ResourceQuota: selects the requests to charge. `kijabi_kinds::quota` computes their usage.
+//! ResourceQuota: selects the requests to charge. `kijabi_model::quota` computes their usage.
 //!
 //! If a charged object is not stored after all, the quota controller corrects the usage.
 
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use kijabi_common::clock;
-use kijabi_kinds::quota::{Charge, Sort, extended_claim_owner};
+use kijabi_model::quota::{Charge, Sort, extended_claim_owner};
 use serde_json::Value;
 
 use self::evaluator::{Evaluator, Refused, UsageChange};

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use kijabi_kinds::quota::{LimitedResource, Quota, Sort};
+use kijabi_model::quota::{LimitedResource, Quota, Sort};
 use parking_lot::RwLock;
 use serde_json::Value;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kijabi_kinds::kinds::client_config::REVIEW_VERSIONS;
 use kijabi_kinds::policy::Conditions;
-use kijabi_kinds::selector::SelectorError;
+use kijabi_model::selector::SelectorError;
 use parking_lot::RwLock;
 use serde_json::Value;
 

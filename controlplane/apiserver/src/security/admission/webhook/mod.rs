@@ -14,9 +14,9 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use kijabi_kinds::kind::Kind;
-use kijabi_kinds::patch::{self, PatchError};
 use kijabi_kinds::policy::Subject;
-use kijabi_kinds::schema;
+use kijabi_model::patch::{self, PatchError};
+use kijabi_model::schema;
 use serde_json::{Value, json};
 
 use super::expressions::{self, CelAuthorizer};

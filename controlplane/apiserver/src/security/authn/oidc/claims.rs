@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kijabi_kinds::cel::{CALL_MAX, Environment, Meter, Program, Refusal, Type, Value as CelValue};
-use kijabi_kinds::well_known::CREDENTIAL_ID;
+use kijabi_cel::{CALL_MAX, Environment, Meter, Program, Refusal, Type, Value as CelValue};
+use kijabi_model::well_known::CREDENTIAL_ID;
 use serde_json::{Value, json};
 
 use super::file::{Jwt, Source};

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use http::HeaderValue;
+use kijabi_pki::jws::Token;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -13,7 +14,6 @@ use super::Authenticator;
 use super::file::Issuer;
 use super::keys::{Keys, TIMEOUT};
 use crate::backend::outbound::{Destination, OutboundError};
-use crate::pki::jws::Token;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {

@@ -10,13 +10,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks;
+use kijabi_pki::jws::{self, Algorithm, Token};
 use parking_lot::RwLock;
 use serde_json::Value;
 
 use super::file::Issuer;
 use crate::backend::objects::Objects;
 use crate::backend::outbound::{Destination, OutboundError};
-use crate::pki::jws::{self, Algorithm, Token};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 /// The wait after a fetch that has failed. Tokens of unknown keys are refused meanwhile.

@@ -8,6 +8,7 @@ mod keys;
 use std::sync::Arc;
 
 use kijabi_common::clock;
+use kijabi_pki::jws::Token;
 use serde_json::Value;
 
 use self::claims::Mapping;
@@ -15,7 +16,6 @@ use self::file::{Issuer, Jwt};
 use self::keys::Keys;
 use crate::backend::objects::Objects;
 use crate::base::user::User;
-use crate::pki::jws::Token;
 
 const TOKEN_BYTES_MAX: usize = 64 * 1024;
 /// The clock skew that is allowed for `nbf`.

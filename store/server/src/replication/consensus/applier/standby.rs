@@ -6,11 +6,11 @@
 use std::io;
 use std::sync::Arc;
 
+use kijabi_common::tasks;
 use kijabi_disk::state::State;
 use kijabi_machine::state::{StateError, Table};
 use kijabi_machine::{Exclusive, Machine, standby};
 use kijabi_proto::standby::command::Change;
-use kijabi_store_base::tasks;
 
 use super::{Applier, DecodedEntry, RAFT_APPLIED};
 use crate::replication::types::{LogId, encode, to_disk_id};

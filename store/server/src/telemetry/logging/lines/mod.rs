@@ -261,7 +261,7 @@ pub(crate) fn peer_streaming(member_id: MemberId, peer: MemberId) {
 /// A member of another cluster answers at a peer's URL. Logged once in ten seconds.
 pub(crate) fn cluster_mismatch(peer: MemberId) {
     static LAST: AtomicU64 = AtomicU64::new(0);
-    let now = kijabi_store_base::clock::wall_ms() / 10_000;
+    let now = kijabi_common::clock::wall_ms() / 10_000;
     if LAST.swap(now, Ordering::Relaxed) != now {
         line!(warn, "request sent was ignored by remote peer due to cluster ID mismatch",
             "remote-peer-id": id(peer),
