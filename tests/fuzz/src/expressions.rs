@@ -4,7 +4,7 @@ use std::str::from_utf8;
 use std::sync::LazyLock;
 
 use jiff::Timestamp;
-use kijabi_cel::{self, Environment, Meter, Program, Shape};
+use kijabi_cel::{self as cel, Environment, Meter, Program, Shape};
 use kijabi_kinds::catalogue;
 use kijabi_kinds::custom::definition;
 use kijabi_model::codec::special::{self, Precision};

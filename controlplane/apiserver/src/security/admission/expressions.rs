@@ -3,7 +3,7 @@
 //! CEL evaluation is synchronous, so authorization checks are recorded, resolved, and the
 //! expression is evaluated again.
 
-use kijabi_cel::{self, Decision, Question};
+use kijabi_cel::{self as cel, Decision, Question};
 use kijabi_kinds::kind::Kind;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
