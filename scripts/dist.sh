@@ -29,18 +29,20 @@ kijabi() { "${emulator[@]}" "$program" "$@"; }
 build() {
     scripts/install.sh build
     source scripts/env.sh
-    local libraries crates flags profile=${KIJABI_PROFILE:-dist}
+    local archives libraries crates flags profile=${KIJABI_PROFILE:-dist}
     if [ ${#emulator[@]} -gt 0 ]; then
         [ -d "$(rustc --print sysroot)/lib/rustlib/$triple" ] || rustup target add "$triple"
-        ROCKSDB_LIB_DIR+="-$arch"
-        [ -s "$ROCKSDB_LIB_DIR/librocksdb.a" ] || CXX="${tools}g++" scripts/rocksdb.sh "$ROCKSDB_LIB_DIR"
-        export "CARGO_TARGET_${machine^^}_UNKNOWN_LINUX_GNU_LINKER=${tools}gcc"
+        rocksdb_cache+="-$arch"
+        export "CARGO_TARGET_${machine^^}_UNKNOWN_LINUX_GNU_LINKER=$(linker)"
     fi
     # RocksDB's crate asks for the shared libstdc++, and with one the program would be half static and
     # crash at its start. The linker takes what it finds first: here, only the static one.
-    libraries="$CARGO_TARGET_DIR/$triple/static-libraries"
+    archives=("$("$(linker)" -print-file-name=libstdc++.a)")
+    archives+=("$(find_rocksdb "$rocksdb_cache" -static)/librocksdb.a") || fail "found no RocksDB that links statically"
+    # Cargo notices other libraries only by the name of their folder.
+    libraries="$CARGO_TARGET_DIR/$triple/static-libraries-$(cksum <<<"${archives[*]}" | cut -d ' ' -f 1)"
     mkdir -p "$libraries"
-    ln -sf "$("${tools}g++" -print-file-name=libstdc++.a)" "$ROCKSDB_LIB_DIR/librocksdb.a" "$libraries/"
+    ln -sf "${archives[@]}" "$libraries/"
     # Paths of this machine are nobody's business, and would make each machine's build another one.
     crates="${CARGO_HOME:-$HOME/.cargo}/registry/src"
     export CFLAGS="-ffile-prefix-map=$crates=crates" CXXFLAGS="-ffile-prefix-map=$crates=crates"

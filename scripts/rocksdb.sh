@@ -37,7 +37,7 @@ flags=(-std=c++20 "-O$level" -pipe -fPIC -ffunction-sections -fdata-sections -w 
     -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT
     -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT
     "-I$crate/rocksdb/include" "-I$crate/rocksdb" "-I$crate" "-I$lz4/liblz4/lib")
-[[ $("${CXX:-g++}" -dumpmachine) != x86_64* ]] || flags+=(-msse2)
+[[ $("${CXX:-c++}" -dumpmachine) != x86_64* ]] || flags+=(-msse2)
 
 # Units of neighbouring files: they include the same headers.
 grep -v '^util/build_version.cc$' "$crate/rocksdb_lib_sources.txt" >"$work/sources"
@@ -48,7 +48,7 @@ done
 cp "$crate/build_version.cc" "$work/version.cc"
 # shellcheck disable=SC2016 # the inner shell expands them
 printf '%s\0' "$work"/*.cc |
-    xargs -0 -P "$jobs" -I{} sh -c '"$@" -c "$0" -o "$0.o" && echo || exit 255' {} "${CXX:-g++}" "${flags[@]}" |
+    xargs -0 -P "$jobs" -I{} sh -c '"$@" -c "$0" -o "$0.o" && echo || exit 255' {} "${CXX:-c++}" "${flags[@]}" |
     show_progress >&2
 ar crs "$work/librocksdb.a" "$work"/*.o
 mkdir -p "$folder"

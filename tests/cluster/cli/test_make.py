@@ -204,12 +204,62 @@ def test_too_little_memory_or_disk_is_named_before_the_build(tmp_path, target):
 
 def test_the_date_of_the_packages_does_not_reach_cargo(tmp_path):
     build = 'echo "date: $SOURCE_DATE_EPOCH"; exit 1'
-    write(tmp_path, {"cargo": f'#!/bin/sh\nif [ "$1" = build ]; then {build}; fi\n', "librocksdb.a": "-"})
+    write(
+        tmp_path,
+        {"cargo": f'#!/bin/sh\nif [ "$1" = build ]; then {build}; fi\n', "librocksdb.a": "!<arch>\n"},
+    )
     variables = [f"PATH={tmp_path}:{os.environ['PATH']}", "KIJABI_BINARY="]
     variables += [f"CARGO_TARGET_DIR={tmp_path}", f"KIJABI_ROCKSDB={tmp_path}"]
     command = ["env", *variables, "SOURCE_DATE_EPOCH=1700000000", ROOT / "scripts/dist.sh", tmp_path]
     done = subprocess.run(command, capture_output=True, text=True)
     assert "date: 0" in done.stdout.splitlines(), done
+
+
+def library(folder, source):
+    folder.mkdir(exist_ok=True)
+    (folder / "only.c").write_text(source)
+    run("env", "-C", folder, "sh", "-c", "cc -fPIC -c only.c && ar crs librocksdb.a only.o")
+
+
+def sourced(tmp_path, script, *variables):
+    """Runs a copy of the scripts, whose rocksdb.sh makes an empty library at once."""
+    shutil.copytree(ROOT / "scripts", tmp_path / "scripts", dirs_exist_ok=True)
+    build = '#!/bin/sh\necho "built $1" >&2; mkdir -p "$1"; ar crs "$1/librocksdb.a"\n'
+    (tmp_path / "scripts/rocksdb.sh").write_text(build)
+    command = ["env", "-C", tmp_path, f"KIJABI_ROCKSDB={tmp_path}/cache", *variables, "bash", "-ec", script]
+    return subprocess.run(command, capture_output=True, text=True)
+
+
+def test_a_library_that_does_not_link_is_never_reused(tmp_path):
+    library(tmp_path / "cache", "void of_a_later_gcc(void); void use(void) { of_a_later_gcc(); }")
+    first, second = (sourced(tmp_path, "source scripts/env.sh; echo $ROCKSDB_LIB_DIR") for _ in range(2))
+    folder = f"{tmp_path}/cache/gcc-{run('cc', '-dumpversion').strip()}"
+    assert first.stdout == second.stdout == f"{folder}\n", first
+    assert "of_a_later_gcc" in first.stderr and f"built {folder}" in first.stderr
+    assert "built" not in second.stderr
+
+
+def test_compilers_of_two_versions_are_named_before_anything_is_built(tmp_path):
+    newer = '#!/bin/sh\necho "void later(); void use() { later(); }" | exec c++ "$@"\n'
+    write(tmp_path, {"newer": newer})
+    done = sourced(tmp_path, "source scripts/env.sh; echo goes on", f"CXX={tmp_path}/newer")
+    assert done.returncode != 0 and "must be of one GCC" in done.stderr, done
+    assert "built" not in done.stderr and not done.stdout
+
+
+def test_the_packages_get_the_libstdcxx_of_the_compiler_that_links(tmp_path):
+    show = 'readlink -f "$ROCKSDB_LIB_DIR/libstdc++.a"; exit 1'
+    write(tmp_path, {"cargo": f'#!/bin/sh\nif [ "$1" = build ]; then {show}; fi\n'})
+    # Debian has its own GCC under this name, whichever one is the default.
+    write(tmp_path, {f"{os.uname().machine}-linux-gnu-g++": "#!/bin/sh\necho /another/libstdc++.a\n"})
+    library(tmp_path / "cache", "int LZ4_versionNumber(void); int use(void) { return LZ4_versionNumber(); }")
+    variables = [f"PATH={tmp_path}:{os.environ['PATH']}", "KIJABI_BINARY=", "CXX="]
+    variables += [f"CARGO_TARGET_DIR={tmp_path}", f"KIJABI_ROCKSDB={tmp_path}/cache"]
+    done = subprocess.run(
+        ["env", *variables, ROOT / "scripts/dist.sh", tmp_path], capture_output=True, text=True
+    )
+    own = os.path.realpath(run("c++", "-print-file-name=libstdc++.a").strip())
+    assert own in done.stdout.splitlines(), done
 
 
 def test_flags_of_libtest_and_of_criterion_reach_only_their_own_targets():
