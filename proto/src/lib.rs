@@ -59,7 +59,10 @@ pub use kijabi::store::v1 as command;
 #[doc(hidden)]
 pub use kijabi::usage::v1 as usage;
 
+mod errors;
 mod secret;
+
+pub use errors::EtcdError;
 
 /// All files as an encoded `FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
@@ -70,6 +73,12 @@ pub const WATCH_LINGER_MS: &str = "kijabi-linger-ms";
 
 /// Kijabi's own metadata key on a standby's watch stream, which a fence does not end.
 pub const WATCH_OF_STANDBY: &str = "kijabi-standby";
+
+/// Kijabi's own metadata key on a snapshot that was taken without the read barrier.
+pub const SNAPSHOT_UNCONFIRMED: &str = "x-kijabi-unconfirmed";
+/// What both sides log about such a snapshot.
+pub const SNAPSHOT_UNCONFIRMED_WARNING: &str =
+    "this snapshot may lack acknowledged writes: no quorum confirmed that the member is up to date";
 
 /// The path of etcd's call for one transaction.
 pub const TXN_PATH: &str = "/etcdserverpb.KV/Txn";

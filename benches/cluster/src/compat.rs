@@ -8,7 +8,7 @@ use kijabi_store_bench::compare::Compare;
 use kijabi_store_bench::load::args::{BehindArgs, KubernetesArgs, MixedArgs, RangeArgs, WatchArgs};
 use kijabi_store_bench::load::{self, Common, Report, unused_flags};
 use kijabi_store_bench::{interrupt, suite};
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::StoreFlags;
 
 use crate::cluster;
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use kijabi_store_flags::duration;
+use kijabi_store_client::duration;
 
 /// Compare this program's store with an etcd on this machine.
 #[derive(Args, Clone, Debug)]

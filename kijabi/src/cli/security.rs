@@ -227,6 +227,7 @@ impl SecurityFlags {
             etcd_tls: StoreTls {
                 ca_file: self.etcd_cafile.clone(),
                 identity_files: self.etcd_certfile.clone().zip(self.etcd_keyfile.clone()),
+                skips_verification: false,
             },
             encryption_provider_config: self.encryption_provider_config.clone(),
             encryption_provider_config_reloads: self.encryption_provider_config_automatic_reload,

@@ -12,11 +12,11 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use kijabi_common::clock;
 use kijabi_pki::write_private;
+use kijabi_store_client::Connection;
 use tokio::time::{sleep, timeout};
 
-use super::access::Access;
+use super::access;
 use super::cluster_info::fingerprint;
-use super::store::Client as StoreClient;
 use crate::machine::sealed::CertificateKey;
 use crate::machine::settings::Settings;
 use crate::machine::{encryption, layout};
@@ -36,7 +36,7 @@ const BEHIND: &str = "pki/encryption-config.yaml is missing or older than the cl
 struct Keys {
     pki: PathBuf,
     file: PathBuf,
-    store: StoreClient,
+    store: Connection,
     member: String,
 }
 
@@ -102,7 +102,7 @@ impl Keys {
     async fn open(data: &Path, settings: &Settings) -> anyhow::Result<Option<Self>> {
         let pki = data.join(layout::PKI_DIR);
         let Ok(file) = encryption::own_file(&pki, settings) else { return Ok(None) };
-        let store = StoreClient::connect(&Access::of_machine(data)).await?;
+        let store = access::own_member(data).await?;
         let member = format!("{:016x}", store.member_id().await?);
         Ok(Some(Self { pki, file, store, member }))
     }

@@ -18,12 +18,11 @@ use kube::{Api, Client};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::access::Access;
+use super::access;
 use super::bootstrap_token;
 use super::discovery::Unfinished;
 use super::handover::{self, Handover};
 use super::legacy_formats::Upload;
-use super::store::Client as StoreClient;
 use crate::machine::layout;
 use crate::machine::node_flags::host_of;
 use crate::machine::sealed::{self, CertificateKey};
@@ -357,8 +356,8 @@ pub(crate) async fn download_certs(
 /// Deletes the upload before a restored API server first starts. Otherwise a machine could join
 /// before the old ones are removed, and get stale settings.
 pub(crate) async fn withdraw_upload(data: &Path) -> anyhow::Result<()> {
-    let store = StoreClient::connect(&Access::of_machine(data)).await?;
-    store.delete("/registry/secrets/kube-system/kubeadm-certs").await
+    let store = access::own_member(data).await?;
+    Ok(store.delete("/registry/secrets/kube-system/kubeadm-certs").await?)
 }
 
 /// By the user agent, the API server tells this program from 0.2.0, which does not check the level.

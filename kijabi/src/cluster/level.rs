@@ -9,9 +9,8 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use serde::{Deserialize, Serialize};
 
-use super::access::Access;
+use super::access;
 use super::skew;
-use super::store::Client as StoreClient;
 use crate::machine::layout;
 
 const KEY: &str = "/kijabi/level";
@@ -51,7 +50,7 @@ impl Versions {
 }
 
 async fn read(data: &Path) -> anyhow::Result<Option<Versions>> {
-    let value = StoreClient::connect(&Access::of_machine(data)).await?.get(KEY).await?;
+    let value = access::own_member(data).await?.get(KEY).await?;
     value.map(|it| serde_json::from_slice(&it)).transpose().context(KEY)
 }
 
@@ -67,7 +66,7 @@ pub(crate) async fn raise(data: &Path, to: &Versions) -> anyhow::Result<()> {
     if let Some(level) = read(data).await? {
         to.check_reads(&level)?;
     }
-    let store = StoreClient::connect(&Access::of_machine(data)).await?;
+    let store = access::own_member(data).await?;
     store
         .put(KEY.as_bytes(), serde_json::to_vec(to)?, 0)
         .await

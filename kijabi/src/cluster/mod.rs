@@ -17,5 +17,3 @@ pub(crate) mod skew;
 pub(crate) mod split;
 pub(crate) mod survey;
 pub(crate) mod voters;
-
-pub(crate) use kijabi_store::client as store;

@@ -53,7 +53,11 @@ impl Peer {
     /// TLS handshake fails.
     pub(crate) async fn ask(data: &Path, at: SocketAddr) -> anyhow::Result<Option<Self>> {
         let pki = StorePki::at(&data.join(layout::PKI_DIR));
-        let tls = TlsFiles { ca_file: Some(pki.ca()), identity_files: Some(pki.peer()) };
+        let tls = TlsFiles {
+            ca_file: Some(pki.ca()),
+            identity_files: Some(pki.peer()),
+            skips_verification: false,
+        };
         let asked = async {
             let dialer = Dialer::new(&format!("https://{at}"), &tls, RESPONSE_TIMEOUT, "kijabi")?;
             let channel = dialer.connect().await?;

@@ -8,10 +8,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use kijabi_proto::EtcdError;
+use kijabi_store_client::Connection;
 use serde::{Deserialize, Serialize};
 
-use super::access::Access;
-use super::store::Client as StoreClient;
+use super::access;
 use crate::machine::applied::Document;
 use crate::machine::layout;
 use crate::machine::sealed::CertificateKey;
@@ -68,12 +69,12 @@ impl Rollout {
 
 /// Whether a write has failed at the store's quota.
 pub(crate) fn is_full(error: &anyhow::Error) -> bool {
-    error.root_cause().to_string().contains("database space exceeded")
+    error.downcast_ref::<kijabi_store_client::Error>().is_some_and(|it| it.is(EtcdError::NoSpace))
 }
 
 /// A handle on the rollout's key, through this machine's member.
 pub(crate) struct Slot {
-    pub(crate) store: StoreClient,
+    pub(crate) store: Connection,
     pub(crate) key: CertificateKey,
     /// As of the last read.
     pub(crate) cluster_id: u64,
@@ -83,7 +84,7 @@ pub(crate) struct Slot {
 
 impl Slot {
     pub(crate) async fn open(data: &Path) -> anyhow::Result<Self> {
-        let store = StoreClient::connect(&Access::of_machine(data)).await?;
+        let store = access::own_member(data).await?;
         let key = CertificateKey::of_cluster(&data.join(layout::PKI_DIR))?;
         Ok(Self { store, key, cluster_id: 0, revision: 0 })
     }

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kijabi_proto::etcdserverpb as pb;
+use kijabi_store_client::{Client, Connection};
 use tokio::time::timeout;
 
-use super::access::Access;
+use super::access;
 use super::peer_port;
-use super::store::Client as StoreClient;
 use crate::machine::address_state::{AddressState, KnownStore, OtherSide};
 use crate::machine::settings::Settings;
 
@@ -27,7 +27,7 @@ pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The status of another machine's store member.
 pub(crate) struct Answer {
     address: IpAddr,
-    store: StoreClient,
+    store: Connection,
     header: pb::ResponseHeader,
     pub(crate) members: Vec<pb::Member>,
 }
@@ -42,7 +42,7 @@ pub(crate) async fn find(data: &Path, settings: &Settings) -> Vec<OtherSide> {
 
 /// Queries the other members' machines, and those known from a notice or an earlier check.
 pub(crate) async fn ask_all(data: &Path, settings: &Settings, known: &KnownStore) -> Vec<Answer> {
-    let (own, Ok(plane)) = (Access::of_machine(data), settings.plane()) else { return Vec::new() };
+    let (own, Ok(plane)) = (access::of_machine(data), settings.plane()) else { return Vec::new() };
     let port = plane.store_client_port;
     let mut peers: BTreeSet<_> = known.peers.iter().map(SocketAddr::ip).collect();
     peers.extend(known.other_side.iter().map(|it| it.address));
@@ -54,18 +54,23 @@ pub(crate) async fn ask_all(data: &Path, settings: &Settings, known: &KnownStore
     answers.into_iter().flatten().collect()
 }
 
-async fn noticed(own: &Access, cluster_id: u64) -> Vec<SocketAddr> {
+async fn noticed(own: &Client, cluster_id: u64) -> Vec<SocketAddr> {
     let prefix = format!("{NOTICES}{cluster_id:x}/");
-    let notices = async { StoreClient::connect(own).await?.below(&prefix).await };
+    let notices = async { anyhow::Ok(own.any().await?.below(&prefix).await?) };
     let notices = timeout(RESPONSE_TIMEOUT, notices).await.into_iter().flatten().flatten();
     notices.filter_map(|it| peer_port::address(&String::from_utf8_lossy(&it.value))).collect()
 }
 
-async fn ask(own: &Access, at: SocketAddr) -> Option<Answer> {
+async fn ask(own: &Client, at: SocketAddr) -> Option<Answer> {
     let asked = async {
-        let store = StoreClient::connect(&own.at(vec![format!("https://{at}")])).await?;
+        let store = own.at(vec![format!("https://{at}")]).any().await?;
         let header = store.status().await?.header.unwrap_or_default();
-        anyhow::Ok(Answer { address: at.ip(), header, members: store.members(false).await?, store })
+        anyhow::Ok(Answer {
+            address: at.ip(),
+            header,
+            members: store.member_list(false).await?.members,
+            store,
+        })
     };
     timeout(RESPONSE_TIMEOUT, asked).await.ok()?.ok()
 }
@@ -90,7 +95,7 @@ impl Answer {
         Some(OtherSide {
             address: self.address,
             is_newer,
-            has_quorum: matches!(timeout(RESPONSE_TIMEOUT, self.store.list()).await, Ok(Ok(_))),
+            has_quorum: matches!(timeout(RESPONSE_TIMEOUT, self.store.members()).await, Ok(Ok(_))),
         })
     }
 
@@ -116,6 +121,6 @@ impl Answer {
             let lease = self.store.grant_lease(NOTICE_TTL_SECONDS).await?;
             self.store.put(self.notice(of).as_bytes(), format!("https://{own}").into(), lease).await
         };
-        timeout(RESPONSE_TIMEOUT, written).await?
+        Ok(timeout(RESPONSE_TIMEOUT, written).await??)
     }
 }

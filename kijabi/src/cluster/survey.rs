@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kijabi_proto::etcdserverpb as pb;
+use kijabi_store_client::Client;
 use serde::Serialize;
 
-use super::access::Access;
+use super::access;
 use super::peer_port::{self, Peer};
-use super::store::Client;
 use crate::machine::address_state::AddressState;
 use crate::machine::servers::Servers;
 use crate::machine::settings::Settings;
@@ -85,10 +85,10 @@ pub(crate) struct Status {
 impl Survey {
     /// Asks this machine's member and all others that it knows of. `kijabi up` has no settings.
     pub(crate) async fn take(data: &Path, settings: Option<&Settings>) -> Self {
-        let own = Access::of_machine(data);
+        let own = access::of_machine(data);
         let others = settings.into_iter().flat_map(|settings| other_endpoints(data, settings));
         let all = std::iter::once(own.clone()).chain(others.map(|url| own.at(vec![url])));
-        let all: Vec<Access> = all.collect();
+        let all: Vec<Client> = all.collect();
         let lists = |linearizable| join_all(all.iter().map(move |it| members(it, linearizable)));
         let known = settings.map(|it| peer_addresses(data, it)).unwrap_or_default();
         let (agreed, local, mut peers) =
@@ -194,14 +194,14 @@ fn unidentified(peers: Peers, members: &[Member]) -> BTreeMap<SocketAddr, String
     .collect()
 }
 
-async fn members(access: &Access, linearizable: bool) -> Option<Vec<pb::Member>> {
-    let asked = async { Client::connect(access).await?.members(linearizable).await };
-    tokio::time::timeout(RESPONSE_TIMEOUT, asked).await.ok()?.ok()
+async fn members(access: &Client, linearizable: bool) -> Option<Vec<pb::Member>> {
+    let asked = access.choose(|it| async move { it.member_list(linearizable).await });
+    tokio::time::timeout(RESPONSE_TIMEOUT, asked).await.ok()?.ok().map(|it| it.members)
 }
 
-async fn ask(own: &Access, member: pb::Member) -> Member {
-    let status_at = async |access: &Access| {
-        let asked = async { Client::connect(access).await?.status().await };
+async fn ask(own: &Client, member: pb::Member) -> Member {
+    let status_at = async |access: &Client| {
+        let asked = access.choose(|it| async move { it.status().await });
         let status = tokio::time::timeout(RESPONSE_TIMEOUT, asked).await.ok()?.ok()?;
         let header = status.header.unwrap_or_default();
         let alarms = status.errors.iter().filter_map(|error| error.split_once("alarm:"));

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use kijabi_store::Host;
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::StoreFlags;
 
-use crate::cluster::access::Access;
+use crate::cluster::access;
 use crate::machine::directory::{self, Purpose};
 use crate::machine::settings::Settings;
 
@@ -21,5 +21,5 @@ fn machine_member(data: &Path, is_named: bool) -> anyhow::Result<Option<StoreFla
         directory::check_control_plane(data)?;
     }
     let is_master = matches!(Settings::load(data), Ok(Some(it)) if it.control_plane.is_some());
-    Ok((is_master || is_named).then(|| Access::of_machine(data).0))
+    Ok((is_master || is_named).then(|| access::of_machine(data).flags().clone()))
 }

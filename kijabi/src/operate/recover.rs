@@ -15,8 +15,7 @@ use kijabi_server::Member;
 
 use crate::backup::cluster::{self as cluster_backup, restore};
 use crate::cli::machine as flags;
-use crate::cluster::access::Access;
-use crate::cluster::store::Client as StoreClient;
+use crate::cluster::access;
 use crate::cluster::survey::Survey;
 use crate::cluster::{cluster_info, key_sync};
 use crate::machine::configuration::Configuration;
@@ -175,7 +174,7 @@ async fn copy_alone(data: &Path, settings: &Settings) -> anyhow::Result<()> {
 
 /// Nodes would go back to the lost API servers if those returned before their leases end.
 async fn unlist_api_servers(data: &Path) -> anyhow::Result<()> {
-    let store = StoreClient::connect(&Access::of_machine(data)).await?;
+    let store = access::own_member(data).await?;
     for server in store.below(cluster_backup::original::LEASES).await? {
         store.delete(std::str::from_utf8(&server.key)?).await?;
     }

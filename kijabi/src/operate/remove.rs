@@ -8,9 +8,8 @@ use kube::Api;
 use kube::api::DeleteParams;
 
 use crate::cli::machine as flags;
-use crate::cluster::access::{Access, is_alive};
+use crate::cluster::access;
 use crate::cluster::cluster_info;
-use crate::cluster::store::Client as StoreClient;
 use crate::machine::api;
 use crate::machine::settings::Settings;
 use crate::process::say;
@@ -18,10 +17,9 @@ use crate::process::say;
 pub(crate) async fn remove(args: flags::Remove) -> anyhow::Result<()> {
     let (data, settings) = Settings::of_machine(&args.data.data_dir)?;
     let own = SocketAddr::new(settings.node_ip, settings.plane()?.bind_port);
-    let access = Access::of_machine(&data);
-    let store =
-        StoreClient::connect(&access).await.context("this machine's store is not running")?;
-    let members = store.list().await.context("the store has no quorum; see `kijabi status`")?;
+    let access = access::of_machine(&data);
+    let store = access.any().await.context("this machine's store is not running")?;
+    let members = store.members().await.context("the store has no quorum; see `kijabi status`")?;
     let named = members.iter().find(|member| member.name == args.name);
     let member = named.or_else(|| members.iter().find(|it| format!("{:x}", it.id) == args.name));
     let name = member.map(|it| &it.name).filter(|name| !name.is_empty()).unwrap_or(&args.name);
@@ -30,11 +28,11 @@ pub(crate) async fn remove(args: flags::Remove) -> anyhow::Result<()> {
     let nodes: Api<Node> = Api::all(client.clone());
     let node = nodes.get_opt(name).await.context("cannot read the node")?;
     if let Some(member) = member {
-        ensure!(*name != settings.node_name && !is_alive(&access, member).await, running);
+        ensure!(*name != settings.node_name && !access.is_alive(member).await, running);
         cluster_info::forget_machines(&client, &member.peer_ur_ls, own).await;
         // The store refuses for some seconds after a member has restarted.
         let remove = async || {
-            if store.list().await?.iter().any(|it| it.id == member.id) {
+            if store.members().await?.iter().any(|it| it.id == member.id) {
                 store.remove(member.id).await?;
             }
             Ok(())

@@ -17,9 +17,8 @@ use futures::future::{join_all, try_join_all};
 use kijabi_common::clock;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::access::Access;
+use crate::cluster::access;
 use crate::cluster::split::{self, RESPONSE_TIMEOUT};
-use crate::cluster::store::Client as StoreClient;
 use crate::cluster::{discovery, peer_port};
 use crate::machine::address_state::{AddressState, KnownStore};
 use crate::machine::settings::Settings;
@@ -114,7 +113,7 @@ pub(super) async fn check_ca(data: &Path, settings: &Settings) -> anyhow::Result
 }
 
 async fn has_quorum(data: &Path) -> bool {
-    let asked = async { StoreClient::connect(&Access::of_machine(data)).await?.list().await };
+    let asked = async { anyhow::Ok(access::own_member(data).await?.members().await?) };
     matches!(timeout(RESPONSE_TIMEOUT, asked).await, Ok(Ok(_)))
 }
 
@@ -193,9 +192,10 @@ pub(super) async fn watch(data: &Path, settings: &Settings, grace: Duration) -> 
 
 /// Notes this machine's store and its members.
 pub(super) async fn remember(data: &Path) -> anyhow::Result<()> {
-    let store = StoreClient::connect(&Access::of_machine(data)).await?;
+    let store = access::own_member(data).await?;
     let own = store.status().await?.header.unwrap_or_default();
-    let peers = store.members(false).await?.iter().filter_map(peer_port::address_of).collect();
+    let peers =
+        store.member_list(false).await?.members.iter().filter_map(peer_port::address_of).collect();
     let mut state = AddressState::edit(data);
     let same = state.store.take().filter(|known| known.cluster_id == own.cluster_id);
     let (revision, quorum_ms, other_side) =

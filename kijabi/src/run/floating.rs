@@ -16,11 +16,11 @@ use kijabi_client::election::{Election, Pace};
 use kijabi_common::clock;
 use kijabi_common::tasks::Shutdown;
 use kijabi_network::floating::{hold_until, release};
+use kijabi_store_client::Connection;
 use kube::Api;
 
 use super::probe::{Health, Probe, RESPONSE_TIMEOUT};
-use crate::cluster::access::Access;
-use crate::cluster::store::Client as StoreClient;
+use crate::cluster::access;
 use crate::machine::address_state::AddressState;
 
 pub(crate) const LEASE: &str = "kijabi-floating-address";
@@ -46,7 +46,7 @@ pub(super) struct Options {
 /// Takes part in the election until `stop`.
 pub(super) async fn run(options: Options, stop: Shutdown) -> anyhow::Result<()> {
     let Options { address, client, identity, own, ca_pem, data, pace } = options;
-    let store = StoreClient::connect(&Access::of_machine(&data)).await?;
+    let store = access::own_member(&data).await?;
     let probe = Probe::new(&ca_pem)?;
     let election = Election { client, namespace: "kube-system", name: LEASE, identity };
     while !stop.is_triggered() {
@@ -80,7 +80,7 @@ pub(super) async fn run(options: Options, stop: Shutdown) -> anyhow::Result<()> 
 }
 
 /// Holds the address whenever this machine leads a full store, until `turn` ends.
-async fn stand_in(address: IpAddr, election: &Election, store: &StoreClient, turn: &Shutdown) {
+async fn stand_in(address: IpAddr, election: &Election, store: &Connection, turn: &Shutdown) {
     let leases: Api<Lease> = Api::namespaced(election.client.clone(), election.namespace);
     loop {
         let frozen = tokio::select! {
@@ -113,7 +113,7 @@ async fn stand_in(address: IpAddr, election: &Election, store: &StoreClient, tur
 
 /// Resolves when this machine has led a full store for as long as a Lease lasts, and nobody has
 /// written the Lease. By then its holder and any earlier stand-in have let go.
-async fn frozen_lease(leases: &Api<Lease>, store: &StoreClient) -> Lease {
+async fn frozen_lease(leases: &Api<Lease>, store: &Connection) -> Lease {
     let (mut seen, mut since) = (None, clock::now());
     loop {
         tokio::time::sleep(PROBE_INTERVAL).await;
@@ -129,7 +129,7 @@ async fn frozen_lease(leases: &Api<Lease>, store: &StoreClient) -> Lease {
 }
 
 /// The Lease, if this machine's member leads. Reading it takes a quorum.
-async fn read_as_leader(leases: &Api<Lease>, store: &StoreClient, if_full: bool) -> Option<Lease> {
+async fn read_as_leader(leases: &Api<Lease>, store: &Connection, if_full: bool) -> Option<Lease> {
     let read = async {
         let status = store.status().await.ok()?;
         let is_full = status.errors.iter().any(|error| error.contains("NOSPACE"));

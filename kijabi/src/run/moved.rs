@@ -14,6 +14,7 @@ use anyhow::Context as _;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::ip::OfFamily as _;
+use kijabi_store_client::Connection;
 use kube::api::ListParams;
 use kube::{Api, Client};
 use tokio::net::UdpSocket;
@@ -21,8 +22,7 @@ use tokio::time::{sleep, timeout};
 
 use super::balancer::Balancer;
 use super::probe::{Health, Probe, RESPONSE_TIMEOUT};
-use crate::cluster::access::Access;
-use crate::cluster::store::Client as StoreClient;
+use crate::cluster::access;
 use crate::cluster::survey::other_endpoints;
 use crate::cluster::{cluster_info, peer_port};
 use crate::machine::address_state::AddressState;
@@ -44,10 +44,10 @@ const LATER_PAUSE: Duration = Duration::from_secs(15);
 /// Replaces a former address of this machine in its member's peer URL. The member cannot start before
 /// that, unless it leads; once it serves, its id is noted for the next time.
 pub(super) async fn update_peer_url(data: &Path, settings: &Settings) -> Infallible {
-    let own = Access::of_machine(data);
+    let own = access::of_machine(data);
     loop {
         let noted = async {
-            let store = StoreClient::connect(&own).await?;
+            let store = own.any().await?;
             let id = store.member_id().await?;
             {
                 let mut state = AddressState::edit(data);
@@ -61,9 +61,7 @@ pub(super) async fn update_peer_url(data: &Path, settings: &Settings) -> Infalli
         let others = others.filter(|_| !state.former.is_empty()).map(|url| own.at(vec![url]));
         // One after the other: a second update would be refused while the first one is applied.
         for other in others {
-            let told = async {
-                update_member(data, &StoreClient::connect(&other).await?, &state, settings).await
-            };
+            let told = async { update_member(data, &other.any().await?, &state, settings).await };
             if matches!(timeout(UPDATE_TIMEOUT, told).await, Ok(Ok(()))) {
                 break;
             }
@@ -77,14 +75,14 @@ pub(super) async fn update_peer_url(data: &Path, settings: &Settings) -> Infalli
 
 async fn update_member(
     data: &Path,
-    store: &StoreClient,
+    store: &Connection,
     state: &AddressState,
     settings: &Settings,
 ) -> anyhow::Result<()> {
     let port = settings.plane()?.store_peer_port;
     let url = |address: IpAddr| format!("https://{}", SocketAddr::new(address, port));
     // By its id, not its name: another machine may have taken this one's place meanwhile.
-    let own = store.list().await?.into_iter().find(|member| Some(member.id) == state.member);
+    let own = store.members().await?.into_iter().find(|member| Some(member.id) == state.member);
     let Some(own) = own else { return Ok(()) };
     if state.former.iter().any(|old| own.peer_ur_ls == [url(*old)]) {
         if let Some(old) = peer_port::address_of(&own) {

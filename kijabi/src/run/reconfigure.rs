@@ -160,7 +160,7 @@ impl<'a> Follower<'a> {
         applied: &mut Applied,
         is_start: bool,
     ) -> anyhow::Result<Rollout> {
-        let is_first = applied.document.is_none() && slot.store.list().await?.len() == 1;
+        let is_first = applied.document.is_none() && slot.store.members().await?.len() == 1;
         let rollout = if let Some(mut rollout) = slot.read().await?.filter(|_| !is_first) {
             if rollout.is_recovered() {
                 // An earlier archive may be off, have withdrawn keys, or a window that prunes.

@@ -110,7 +110,7 @@ async fn update(
     let written = api::until_done(async || {
         let mut slot = Slot::open(data).await?;
         match changed(in_store(&mut slot).await?.0, true)? {
-            Some(text) => slot.store.put(KEY.as_bytes(), text, 0).await,
+            Some(text) => Ok(slot.store.put(KEY.as_bytes(), text, 0).await?),
             None => Ok(()),
         }
     });

@@ -16,8 +16,7 @@ use kube::{Api, Client};
 use crate::backup::cluster::{node_marks, stopped};
 use crate::cli;
 use crate::cli::machine as flags;
-use crate::cluster::access::Access;
-use crate::cluster::store::Client as StoreClient;
+use crate::cluster::access;
 use crate::cluster::survey::Survey;
 use crate::cluster::voters::{self, Effect};
 use crate::cluster::{cluster_info, split};
@@ -202,19 +201,19 @@ async fn back_up(data: &Path, settings: &Settings) -> anyhow::Result<()> {
 
 /// Takes this machine's member out of the store, so that it does not count for the quorum.
 async fn leave_store(data: &Path) -> anyhow::Result<Left> {
-    let access = Access::of_machine(data);
-    let store = StoreClient::connect(&access).await.context("the store does not answer")?;
-    let members = store.list().await?;
+    let access = access::of_machine(data);
+    let store = access.any().await.context("the store does not answer")?;
+    let members = store.members().await?;
     let id = store.member_id().await?;
     let others = members.iter().filter(|member| member.id != id);
     let access = access.at(others.flat_map(|member| member.client_ur_ls.clone()).collect());
-    if access.endpoints.is_empty() {
+    if access.flags().endpoints.is_empty() {
         return Ok(Left::Nobody);
     }
     // Ask a remaining member. They refuse for a few seconds after one has restarted.
     let remove = async || {
-        let store = StoreClient::connect(&access).await?;
-        if store.list().await?.iter().any(|member| member.id == id) {
+        let store = access.any().await?;
+        if store.members().await?.iter().any(|member| member.id == id) {
             store.remove(id).await?;
         }
         Ok(Left::Others)

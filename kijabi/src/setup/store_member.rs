@@ -6,12 +6,12 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use kijabi_pki::StorePki;
 use kijabi_proto::etcdserverpb as pb;
+use kijabi_store_client::{Client as Store, initial_cluster};
 use kube::Client;
 
 use crate::cli::machine as flags;
-use crate::cluster::access::{Access, initial_cluster, is_alive};
+use crate::cluster::access;
 use crate::cluster::kubeadm;
-use crate::cluster::store::Client as StoreClient;
 use crate::machine::api::until_done;
 use crate::machine::layout;
 use crate::machine::settings::Settings;
@@ -40,7 +40,7 @@ pub(super) async fn join_store(
     let endpoint = |server: &SocketAddr| {
         format!("https://{}", SocketAddr::new(server.ip(), plane.store_client_port))
     };
-    let access = Access::new(servers.map(endpoint).collect(), Some(&store_pki));
+    let access = access::client(servers.map(endpoint).collect(), Some(&store_pki));
     let own = format!("https://{}", SocketAddr::new(settings.node_ip, plane.store_peer_port));
     reject_live_member(&access, &settings.node_name, &own).await?;
     plane.store_joins = become_member(&access, &settings.node_name, &own).await?;
@@ -56,11 +56,11 @@ fn predecessors<'a>(members: &'a [pb::Member], name: &str, own: &str) -> Vec<&'a
 }
 
 /// Only a machine that is gone may be replaced.
-async fn reject_live_member(access: &Access, name: &str, own: &str) -> anyhow::Result<()> {
-    let members = until_done(async || StoreClient::connect(access).await?.list().await).await?;
+async fn reject_live_member(access: &Store, name: &str, own: &str) -> anyhow::Result<()> {
+    let members = until_done(async || Ok(access.any().await?.members().await?)).await?;
     for member in predecessors(&members, name, own) {
         ensure!(
-            !is_alive(access, member).await,
+            !access.is_alive(member).await,
             "the store has a member {} at {} that runs: `kijabi reset` takes its machine out",
             member.name,
             member.peer_ur_ls.join(",")
@@ -71,14 +71,14 @@ async fn reject_live_member(access: &Access, name: &str, own: &str) -> anyhow::R
 
 /// Adds a learner with the peer URL `own`, unless an earlier run did, and returns its initial
 /// cluster. It votes once it has caught up.
-async fn become_member(access: &Access, name: &str, own: &str) -> anyhow::Result<String> {
+async fn become_member(access: &Store, name: &str, own: &str) -> anyhow::Result<String> {
     let joined = until_done(async || try_become_member(access, name, own).await).await;
     joined.context("the store takes no new member")
 }
 
-async fn try_become_member(access: &Access, name: &str, own: &str) -> anyhow::Result<String> {
-    let store = StoreClient::connect(access).await?;
-    let mut members = store.list().await?;
+async fn try_become_member(access: &Store, name: &str, own: &str) -> anyhow::Result<String> {
+    let store = access.any().await?;
+    let mut members = store.members().await?;
     // Remove the old ID: a member without its votes and log must never rejoin under it.
     let old: Vec<u64> = predecessors(&members, name, own).iter().map(|member| member.id).collect();
     for old in old {

@@ -10,13 +10,13 @@ use anyhow::{Context as _, ensure};
 use futures::future::{join_all, try_join_all};
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks::Shutdown;
+use kijabi_store_client::Connection;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::ChildStdout;
 
 use super::cluster::Cluster;
 use super::{POLL, passed, prompt, until};
-use crate::cluster::access::Access;
-use crate::cluster::store::Client;
+use crate::cluster::access;
 use crate::process::say;
 
 const PREFIX: &str = "/orders/";
@@ -33,7 +33,7 @@ struct Write {
 }
 
 pub(super) async fn show(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let connect = async |url| Client::connect(&Access::new(vec![url], None)).await;
+    let connect = async |url| access::client(vec![url], None).any().await;
     let members = try_join_all(cluster.endpoints().into_iter().map(connect)).await?;
     let line = format!("kv watch {PREFIX} --prefix --rev 1");
     prompt(&format!("kijabi {line} &"));
@@ -65,7 +65,10 @@ pub(super) async fn show(cluster: &mut Cluster) -> anyhow::Result<()> {
     Ok(watch.kill().await?)
 }
 
-async fn kill_under_load(cluster: &mut Cluster, members: &[Client]) -> anyhow::Result<Vec<Write>> {
+async fn kill_under_load(
+    cluster: &mut Cluster,
+    members: &[Connection],
+) -> anyhow::Result<Vec<Write>> {
     let (writes, stop) = (RefCell::<Vec<Write>>::default(), Shutdown::new());
     let rate = async || {
         let (before, began) = (writes.borrow().len(), clock::now());
@@ -99,7 +102,12 @@ async fn kill_under_load(cluster: &mut Cluster, members: &[Client]) -> anyhow::R
 }
 
 /// Writes new keys until `stop`, and moves to the next member after an error.
-async fn write(writer: usize, members: &[Client], writes: &RefCell<Vec<Write>>, stop: &Shutdown) {
+async fn write(
+    writer: usize,
+    members: &[Connection],
+    writes: &RefCell<Vec<Write>>,
+    stop: &Shutdown,
+) {
     let mut member = writer;
     for number in (0_u64..).take_while(|_| !stop.is_triggered()) {
         let (key, sent) = (format!("{PREFIX}{writer}-{number}"), clock::now());
@@ -113,15 +121,15 @@ async fn write(writer: usize, members: &[Client], writes: &RefCell<Vec<Write>>, 
     }
 }
 
-async fn leader(members: &[Client]) -> anyhow::Result<usize> {
-    let mut statuses = join_all(members.iter().map(Client::status)).await.into_iter();
+async fn leader(members: &[Connection]) -> anyhow::Result<usize> {
+    let mut statuses = join_all(members.iter().map(Connection::status)).await.into_iter();
     statuses
         .position(|it| it.is_ok_and(|it| it.header.is_some_and(|own| own.member_id == it.leader)))
         .context("no member leads")
 }
 
 /// The keys that have the right value, in the order of their revisions.
-async fn stored_keys(member: &Client) -> anyhow::Result<Vec<String>> {
+async fn stored_keys(member: &Connection) -> anyhow::Result<Vec<String>> {
     let mut pairs = member.range(PREFIX.into(), PREFIX_END, 0).await?.kvs;
     pairs.retain(|it| it.key == it.value);
     pairs.sort_by_key(|it| it.mod_revision);

@@ -5,8 +5,7 @@
 
 use bytes::{Buf as _, Bytes};
 use kijabi_machine::Row;
-use kijabi_proto::mvccpb::event::EventType;
-use kijabi_proto::mvccpb::{Event, KeyValue};
+use kijabi_proto::mvccpb::Event;
 use kijabi_proto::standby::Lease;
 use prost::Message;
 use ring::digest::{Context, SHA256, digest};
@@ -228,14 +227,6 @@ impl Snapshot {
     }
 }
 
-/// The row of etcd's database that an event came from. `sub` is its place in its revision.
-pub(crate) fn row_of(event: &Event, sub: u32) -> (Row, KeyValue) {
-    let (kv, is_deletion) =
-        (event.kv.clone().unwrap_or_default(), event.r#type() == EventType::Delete);
-    let row = Row::new(kv.mod_revision, sub, is_deletion);
-    (row, if is_deletion { KeyValue { key: kv.key, ..KeyValue::default() } } else { kv })
-}
-
 /// A short hash of a row's record, which is never 0.
 pub(crate) fn fingerprint(record: &[u8]) -> u64 {
     let sum = digest(&SHA256, record);
@@ -244,7 +235,7 @@ pub(crate) fn fingerprint(record: &[u8]) -> u64 {
 
 /// The [`fingerprint`] of a revision's first event.
 pub(crate) fn fingerprint_of(event: &Event) -> u64 {
-    fingerprint(&row_of(event, 0).1.encode_to_vec())
+    fingerprint(&Row::of_event(event, 0).1.encode_to_vec())
 }
 
 /// A time of the archive in RFC 3339, in UTC.
@@ -255,6 +246,8 @@ pub fn time(ms: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use kijabi_proto::mvccpb::KeyValue;
+
     use super::*;
 
     #[test]

@@ -14,9 +14,9 @@ use kijabi_common::{clock, tasks};
 use kijabi_machine::Row;
 use kijabi_machine::exchange::{Bucket, Taking};
 use kijabi_machine::state::StateBatch;
-use kijabi_server::backup::SnapshotFile;
-use kijabi_source::{Head, Link};
+use kijabi_server::backup::{self, SnapshotFile};
 use kijabi_store_base::limits::SNAPSHOT_DISK_RESERVE_BYTES;
+use kijabi_store_client::{Connection, Head};
 use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 use ring::digest::{Context, SHA256};
 
@@ -55,7 +55,7 @@ pub(crate) fn path_of(file: &File) -> PathBuf {
 }
 
 /// The source's [`Header::auth`](crate::format::Header::auth).
-pub(crate) async fn auth(link: &Link) -> Result<u64, kijabi_source::Error> {
+pub(crate) async fn auth(link: &Connection) -> Result<u64, kijabi_store_client::Error> {
     if let Some((is_enabled, revision)) = link.auth_status().await? {
         return Ok(revision << 1 | u64::from(is_enabled));
     }
@@ -69,12 +69,13 @@ pub(crate) async fn auth(link: &Link) -> Result<u64, kijabi_source::Error> {
 /// Asks the source for nothing unless there is room for the snapshot and for its packed copy.
 /// `head` is from the same member. `asked` is a revision whose first row is of interest.
 pub(crate) async fn take(
-    link: &Link,
+    link: &Connection,
     head: Head,
     asked: i64,
     work_dir: &Path,
 ) -> anyhow::Result<Taken> {
-    let (plain, packed) = (work_file(work_dir)?, work_file(work_dir)?);
+    let mut plain = work_file(work_dir)?;
+    let packed = work_file(work_dir)?;
     let bytes = link.status().await?.db_size.unsigned_abs();
     let free = kijabi_disk::space::available(work_dir).unwrap_or(u64::MAX);
     let needed = bytes.saturating_mul(2).saturating_add(bytes.min(SNAPSHOT_DISK_RESERVE_BYTES));
@@ -84,7 +85,8 @@ pub(crate) async fn take(
         work_dir.display()
     );
     let auth = auth(link).await?;
-    let file = link.snapshot(&path_of(&plain), free / 2).await?;
+    let file = backup::download(link, &plain, &path_of(&plain), free / 2).await?;
+    plain.rewind()?;
     let answered_ms = clock::wall_ms();
     let packing = tasks::blocking(move || {
         let facts = examine(&file, asked)?;

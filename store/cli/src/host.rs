@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::StoreFlags;
 
 /// `kijabi` knows the directories of a cluster's machines; `kijabi-store` only keeps out of them.
 pub struct Host {

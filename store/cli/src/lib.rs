@@ -5,8 +5,6 @@
 
 #[doc(hidden)]
 pub mod backup;
-#[doc(hidden)]
-pub mod client;
 mod host;
 #[doc(hidden)]
 pub mod kv;

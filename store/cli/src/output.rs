@@ -30,6 +30,14 @@ pub(crate) fn size(bytes: u64) -> String {
     format!("{value:.digits$} {}", UNITS[unit])
 }
 
+/// An error's text, in which a member's refusal is only its own words, as in etcdctl.
+pub(crate) fn plain(error: &anyhow::Error) -> String {
+    let text = |cause: &(dyn std::error::Error + 'static)| {
+        cause.downcast_ref().map_or_else(|| cause.to_string(), kijabi_store_client::Error::reason)
+    };
+    error.chain().map(text).collect::<Vec<_>>().join(": ")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

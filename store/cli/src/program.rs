@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::StoreFlags;
 
 use crate::backup::{self, flags};
 use crate::host::Host;

@@ -17,7 +17,7 @@ use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt as _;
 use tower::util::BoxService;
 
-use crate::{Error, Link};
+use crate::error::{Error, root_cause};
 
 /// The keepalive period and timeout together bound how long a stream waits on a hung member.
 pub(crate) const KEEPALIVE_PERIOD: Duration = Duration::from_secs(10);
@@ -30,29 +30,36 @@ pub struct TlsFiles {
     pub ca_file: Option<PathBuf>,
     /// The client certificate and its private key.
     pub identity_files: Option<(PathBuf, PathBuf)>,
+    /// Whether any certificate of a member is accepted.
+    pub skips_verification: bool,
 }
 
 impl TlsFiles {
     /// `address` as a URL. Without a scheme it is `https` if any file is given, as in etcdctl.
     pub fn url(&self, address: &str) -> String {
-        if address.contains("://") || address.starts_with("unix:") {
-            address.to_owned()
-        } else if self.ca_file.is_some() || self.identity_files.is_some() {
-            format!("https://{address}")
-        } else {
-            format!("http://{address}")
-        }
+        with_scheme(address, self.ca_file.is_some() || self.identity_files.is_some())
     }
 
     fn connector(&self) -> Result<TlsConnector, tls::Error> {
         let files = self.identity_files.as_ref();
         let identity = files.map(|(cert, key)| Identity::from_files(cert, key)).transpose()?;
         let config = match &self.ca_file {
+            _ if self.skips_verification => tls::client(Trust::Anyone, identity, tls::HTTP2),
             Some(path) => tls::client(Trust::Bundle(&tls::read(path)?), identity, tls::HTTP2)
                 .map_err(|error| error.in_file(path)),
             None => tls::client(Trust::System, identity, tls::HTTP2),
         };
         Ok(Arc::new(config?).into())
+    }
+}
+
+pub(crate) fn with_scheme(address: &str, is_secure: bool) -> String {
+    if address.contains("://") || address.starts_with("unix:") {
+        address.to_owned()
+    } else if is_secure {
+        format!("https://{address}")
+    } else {
+        format!("http://{address}")
     }
 }
 
@@ -78,9 +85,10 @@ pub(crate) struct DialConfig {
 /// Dials one member. Its channels coalesce the frames of concurrent requests into one write.
 #[derive(Debug)]
 pub struct Dialer {
+    url: String,
     endpoint: Endpoint,
-    dial_config: DialConfig,
-    user_agent: HeaderValue,
+    pub(crate) dial_config: DialConfig,
+    pub(crate) user_agent: HeaderValue,
 }
 
 impl Dialer {
@@ -91,16 +99,16 @@ impl Dialer {
         timeout: Duration,
         user_agent: &'static str,
     ) -> Result<Self, Error> {
-        let uri = || url.parse::<Uri>().map_err(Error::root_cause);
+        let uri = || url.parse::<Uri>().map_err(Error::settings);
         let target = if let Some(path) = url.strip_prefix("unix://").or(url.strip_prefix("unix:")) {
             Target::Unix(path.into())
         } else if url.starts_with("http://") {
             Target::Tcp(uri()?, None)
         } else if url.starts_with("https://") {
-            tls.connector().map_err(Error::root_cause)?;
+            tls.connector().map_err(Error::settings)?;
             Target::Tcp(uri()?, Some(tls.clone()))
         } else {
-            return Err(Error("must start with http://, https:// or unix://".to_owned()));
+            return Err(Error::Settings("must start with http://, https:// or unix://".to_owned()));
         };
         let origin = match &target {
             Target::Tcp(uri, _) => uri.clone(),
@@ -112,9 +120,10 @@ impl Dialer {
             .http2_keep_alive_interval(KEEPALIVE_PERIOD)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .user_agent(user_agent)
-            .map_err(Error::root_cause)?;
-        let user_agent = user_agent.parse().map_err(Error::root_cause)?;
-        Ok(Self { endpoint, dial_config: DialConfig { target, origin, timeout }, user_agent })
+            .map_err(Error::settings)?;
+        let user_agent = user_agent.parse().map_err(Error::settings)?;
+        let dial_config = DialConfig { target, origin, timeout };
+        Ok(Self { url: url.to_owned(), endpoint, dial_config, user_agent })
     }
 
     /// A channel that connects on first use.
@@ -125,12 +134,7 @@ impl Dialer {
     /// Connects now and returns the channel.
     pub async fn connect(self) -> Result<Channel, Error> {
         let connecting = self.endpoint.connect_with_connector(self.dial_config.connector());
-        connecting.await.map_err(Error::root_cause)
-    }
-
-    /// Returns a [`Link`] that connects on first use.
-    pub fn link(self) -> Link {
-        Link::new(self.dial_config, self.user_agent)
+        connecting.await.map_err(|error| Error::failed(&self.url, root_cause(&error)))
     }
 }
 

@@ -22,7 +22,7 @@ use tokio::sync::RwLock;
 use tonic::body::Body;
 use tonic::{Code, ConnectError, Status};
 
-use crate::dial::{DialConfig, KEEPALIVE_PERIOD, KEEPALIVE_TIMEOUT};
+use crate::dial::{DialConfig, Dialer, KEEPALIVE_PERIOD, KEEPALIVE_TIMEOUT};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -43,11 +43,15 @@ struct Shared {
     sender: RwLock<Option<SendRequest<Body>>>,
 }
 
-impl Link {
-    pub(crate) fn new(dial_config: DialConfig, user_agent: HeaderValue) -> Self {
-        Self(Arc::new(Shared { dial_config, user_agent, sender: RwLock::new(None) }))
+impl Dialer {
+    /// Returns a [`Link`] that connects on first use.
+    pub fn link(self) -> Link {
+        let Self { dial_config, user_agent, .. } = self;
+        Link(Arc::new(Shared { dial_config, user_agent, sender: RwLock::new(None) }))
     }
+}
 
+impl Link {
     /// Calls the method at `path`. `timeout` is the value of `grpc-timeout`, such as `10S`.
     pub async fn unary<A: Message + Default>(
         &self,

@@ -10,6 +10,7 @@ mod auth;
 mod cluster;
 mod digest;
 mod error;
+mod etcd_error;
 pub mod exchange;
 mod id;
 mod lease;

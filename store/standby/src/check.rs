@@ -2,42 +2,35 @@
 
 use std::net::SocketAddr;
 
-use http::Uri;
 use kijabi_machine::Version;
 use kijabi_proto::etcdserverpb::StatusResponse;
 use kijabi_server::Config;
-use kijabi_source::{self as source, CALL_TIMEOUT, Source};
+use kijabi_store_client::{self as source, Client, Connection, resolve};
 
 use crate::error::Error;
 
 const OLDEST: Version = Version { major: 3, minor: 4 };
 
 /// The checks before a new member's first start. One endpoint has to pass them.
-pub(crate) async fn before_start(source: &Source, config: &Config) -> Result<(), String> {
-    let has_tls_files = source.tls.ca_file.is_some() || source.tls.identity_files.is_some();
-    if has_tls_files && !source.urls.iter().any(|url| url.starts_with("https:")) {
+pub(crate) async fn before_start(source: &Client, config: &Config) -> Result<(), String> {
+    let urls = source.urls();
+    if source.flags().has_tls_files() && !urls.iter().any(|url| url.starts_with("https:")) {
         return Err("--standby-cacert and --standby-cert need an https endpoint".into());
     }
-    for url in &source.urls {
+    for url in &urls {
         if is_own(url, config).await {
             return Err(format!(
                 "{url} is this member itself; beside its source, it needs other --listen-client-urls and --listen-peer-urls"
             ));
         }
     }
-    let mut failures = Vec::new();
-    for url in &source.urls {
-        match check_member(source, url, config).await {
-            Ok(()) => return Ok(()),
-            Err(error) => failures.push(error.to_string()),
-        }
-    }
-    failures.dedup();
-    Err(failures.join("; "))
+    // A client of its own, or following would begin with the endpoint after the one that passes.
+    let checked = source.at(urls).choose(|link| check_member(link, config)).await;
+    checked.map_err(|failures| failures.to_string())
 }
 
-async fn check_member(source: &Source, url: &str, config: &Config) -> Result<(), Error> {
-    let link = source.connect(url).await?;
+async fn check_member(link: Connection, config: &Config) -> Result<(), Error> {
+    let url = &link.url;
     let status = link.status().await?;
     version(url, &status)?;
     if status.is_learner {
@@ -87,15 +80,4 @@ async fn is_own(url: &str, config: &Config) -> bool {
         }
     }
     false
-}
-
-/// The addresses of a URL; none for a Unix socket, or if they cannot be found in time.
-pub(crate) async fn resolve(url: &str) -> Vec<SocketAddr> {
-    let Some(uri) = url.parse::<Uri>().ok().filter(|_| url.starts_with("http")) else {
-        return Vec::new();
-    };
-    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-    let port = uri.port_u16().unwrap_or(if url.starts_with("https") { 443 } else { 80 });
-    let found = tokio::time::timeout(CALL_TIMEOUT, tokio::net::lookup_host((host, port))).await;
-    found.into_iter().flatten().flatten().collect()
 }

@@ -7,7 +7,7 @@ use kijabi_common::clock;
 use kijabi_proto::etcdserverpb::alarm_request::AlarmAction;
 use kijabi_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use kijabi_proto::standby::{FenceRequest, FenceResponse, Promotion};
-use kijabi_source::{self as source, Link};
+use kijabi_store_client::{self as source, Connection};
 use tonic::Code;
 
 use crate::error::Error;
@@ -21,7 +21,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) async fn set(
     leader: &Leader,
     promotion: &Promotion,
-) -> Result<(Link, Option<FenceResponse>), Error> {
+) -> Result<(Connection, Option<FenceResponse>), Error> {
     let (link, told) = change(leader, promotion, false).await?;
     // After this alarm is set: of two standbys, at least one sees the other's.
     if promotion.is_etcd
@@ -37,7 +37,7 @@ pub(crate) async fn lift(leader: &Leader, promotion: &Promotion) -> Result<(), E
 }
 
 /// Lifts the alarm of the last aborted promotion, if a delayed request has set it again.
-pub(crate) async fn lift_late(leader: &Leader, link: &Link) -> Result<(), Error> {
+pub(crate) async fn lift_late(leader: &Leader, link: &Connection) -> Result<(), Error> {
     let token = leader.replica.record().aborted;
     // The status names the alarms, and costs no entry in etcd's log.
     if token != 0 && link.status().await?.errors.iter().any(|it| it.contains(&token.to_string())) {
@@ -49,7 +49,7 @@ pub(crate) async fn lift_late(leader: &Leader, link: &Link) -> Result<(), Error>
 
 /// Why the fence does not hold; for a promotion that has no token yet, why it would not.
 pub(crate) async fn flaw(
-    link: &Link,
+    link: &Connection,
     promotion: &Promotion,
 ) -> Result<Option<&'static str>, source::Error> {
     const LIFTED: &str = "someone else has lifted the source's fence";
@@ -75,7 +75,7 @@ pub(crate) async fn flaw(
 }
 
 /// Connects to any member of the source.
-pub(crate) async fn connect(leader: &Leader, promotion: &Promotion) -> Option<Link> {
+pub(crate) async fn connect(leader: &Leader, promotion: &Promotion) -> Option<Connection> {
     for url in &promotion.running {
         if let Ok(link) = connect_to(leader, url).await {
             return Some(link);
@@ -84,7 +84,7 @@ pub(crate) async fn connect(leader: &Leader, promotion: &Promotion) -> Option<Li
     None
 }
 
-async fn connect_to(leader: &Leader, url: &str) -> Result<Link, Error> {
+async fn connect_to(leader: &Leader, url: &str) -> Result<Connection, Error> {
     let link = leader.source.connect(url).await?;
     leader.check_cluster(url, link.status().await?.header.unwrap_or_default().cluster_id)?;
     Ok(link)
@@ -95,7 +95,7 @@ async fn change(
     leader: &Leader,
     promotion: &Promotion,
     lift: bool,
-) -> Result<(Link, Option<FenceResponse>), Error> {
+) -> Result<(Connection, Option<FenceResponse>), Error> {
     let (token, started) = (promotion.token, clock::now());
     let mut failure = Error::Transient("the source has no member".into());
     while started.elapsed() < PATIENCE {
@@ -106,10 +106,7 @@ async fn change(
                     let action = if lift { AlarmAction::Deactivate } else { AlarmAction::Activate };
                     alarm(&link, action, token).await.map(|_| None)?
                 } else {
-                    Some(
-                        link.call(link.standby().fence(link.request(FenceRequest { token, lift })))
-                            .await?,
-                    )
+                    Some(link.call(link.standby().fence(FenceRequest { token, lift })).await?)
                 };
                 Ok((link, told))
             };
@@ -128,11 +125,11 @@ async fn change(
 
 /// Sets or lifts a `CORRUPT` alarm, or lists the alarms of all kinds.
 async fn alarm(
-    link: &Link,
+    link: &Connection,
     action: AlarmAction,
     member_id: u64,
 ) -> Result<Vec<AlarmMember>, source::Error> {
     let kind = if action == AlarmAction::Get { AlarmType::None } else { AlarmType::Corrupt };
     let request = AlarmRequest { action: action.into(), member_id, alarm: kind.into() };
-    Ok(link.call(link.maintenance().alarm(link.request(request))).await?.alarms)
+    Ok(link.call(link.maintenance().alarm(request)).await?.alarms)
 }

@@ -7,7 +7,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use kijabi_server::Config;
 use kijabi_server::standby::{Call, Follower, Replica};
-use kijabi_source::Source;
+use kijabi_store_client::Client;
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -19,7 +19,7 @@ use crate::{check, follow};
 /// Calls that are answered at once, so that a long step does not hold up the status.
 const CALLS_MAX: usize = 16;
 
-pub(crate) struct Standby(pub(crate) Source);
+pub(crate) struct Standby(pub(crate) Client);
 
 impl Follower for Standby {
     fn check<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<(), String>> {

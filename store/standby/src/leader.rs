@@ -11,7 +11,7 @@ use kijabi_machine::standby::UNKNOWN_TTL_SECONDS;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{Position, Progress, Record};
 use kijabi_server::standby::Replica;
-use kijabi_source::{Head, Link, Source};
+use kijabi_store_client::{self as source, Client, Connection, Head};
 use parking_lot::Mutex;
 
 use crate::error::Error;
@@ -23,7 +23,7 @@ const AHEAD_MAX: usize = 3_600;
 
 pub(crate) struct Leader {
     pub(crate) replica: Replica,
-    pub(crate) source: Source,
+    pub(crate) source: Client,
     term: u64,
     seen: Mutex<Seen>,
     /// Held while leases, users or a snapshot are copied, so that an older answer of the source
@@ -53,7 +53,7 @@ struct Seen {
 }
 
 impl Leader {
-    pub(crate) fn new(replica: Replica, source: Source, term: u64) -> Self {
+    pub(crate) fn new(replica: Replica, source: Client, term: u64) -> Self {
         Self {
             replica,
             source,
@@ -109,26 +109,19 @@ impl Leader {
     }
 
     /// Reads the source's position, and checks that it has not gone back.
-    pub(crate) async fn observe(&self, link: &Link) -> Result<Head, Error> {
+    pub(crate) async fn observe(&self, link: &Connection) -> Result<Head, Error> {
         // Both before the read, which covers only what was committed when it began.
-        let (revision, index) = (self.revision(), self.position().raft_index);
+        let revision = self.revision();
+        let raft_index = self.position().raft_index;
         let head = link.head().await?;
         self.check_cluster(&link.url, head.cluster_id)?;
-        if self.replica.record().cluster_id == 0 {
+        let cluster_id = self.replica.record().cluster_id;
+        if cluster_id == 0 {
             return Ok(head);
         }
-        let went_back = |what: &str, now: u64, before: u64| {
-            Err(Error::Diverged(format!(
-                "the source was emptied or restored: {} is at {what} {now}, and was at {before}",
-                link.url
-            )))
-        };
-        if head.revision < revision {
-            return went_back("revision", head.revision.unsigned_abs(), revision.unsigned_abs());
-        }
-        if let Some(now) = head.raft_index.filter(|now| *now < index) {
-            return went_back("Raft index", now, index);
-        }
+        head.check_continues(source::Seen { cluster_id, revision, raft_index }).map_err(|why| {
+            Error::Diverged(format!("the source was emptied or restored: at {}, {why}", link.url))
+        })?;
         self.note(head);
         Ok(head)
     }
@@ -200,7 +193,7 @@ impl Leader {
         let (problem, is_stopped) =
             seen.problems.iter().flatten().next().cloned().unwrap_or_default();
         Progress {
-            source: self.source.urls.clone(),
+            source: self.source.urls(),
             problem,
             is_stopped,
             is_seeding: seen.is_seeding,

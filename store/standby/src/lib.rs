@@ -12,6 +12,7 @@ mod follower;
 mod leader;
 mod metrics;
 mod promote;
+mod source;
 mod state;
 
 use std::sync::Arc;
@@ -27,6 +28,6 @@ pub async fn start(config: Config, options: Options) -> Result<Member, StartErro
     if options.standby.endpoints.is_empty() {
         return Member::start_with(config, options).await;
     }
-    let follower = Arc::new(follower::Standby(kijabi_source::Source::new(&options.standby)));
+    let follower = Arc::new(follower::Standby(source::client(&options.standby)));
     Member::start_standby(config, options, follower).await
 }

@@ -100,7 +100,6 @@ fn files_are_replaced_by_one_function() {
         "controlplane/apiserver/src/security/audit/log.rs",
         "controlplane/apiserver/src/history/peers.rs",
         "kijabi/src/program/receiver.rs",
-        "store/server/src/backup/client.rs",
         "store/server/src/telemetry/logging/rotate.rs",
     ];
     let found = product().into_iter().filter(|(name, text)| {

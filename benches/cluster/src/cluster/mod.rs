@@ -26,7 +26,7 @@ use k8s_openapi::api::core::v1::{Namespace, Node};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kijabi_common::{clock, rng};
 use kijabi_store_bench::load::{Common, limits, unused_flags};
-use kijabi_store_flags::duration;
+use kijabi_store_client::duration;
 use kube::api::{DeleteParams, ListParams};
 use kube::config::Kubeconfig;
 use kube::{Api, Client};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kijabi_net::tls::{self, Identity, Trust};
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::StoreFlags;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -121,7 +121,9 @@ fn config(common: &Common, store: &StoreFlags) -> anyhow::Result<ClientConfig> {
     let own = common.cert.as_deref().zip(common.key.as_deref());
     let own = own.map(|(cert, key)| Identity::from_files(cert, key)).transpose()?;
     let authority = match &common.cacert {
-        _ if store.skips_verification() => return Ok(tls::client(Trust::Anyone, own, tls::HTTP2)?),
+        _ if store.tls()?.skips_verification => {
+            return Ok(tls::client(Trust::Anyone, own, tls::HTTP2)?);
+        }
         None => return Ok(tls::client(Trust::System, own, tls::HTTP2)?),
         Some(authority) => authority,
     };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use kijabi_common::rng;
 use kijabi_proto::etcdserverpb as pb;
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::StoreFlags;
 use parking_lot::Mutex;
 
 use super::args::Common;

@@ -31,7 +31,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::StoreFlags;
 
 use self::budget::Budget;
 use self::guest::Guest;

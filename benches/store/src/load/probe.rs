@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use kijabi_proto::etcdserverpb as pb;
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::StoreFlags;
 
 use super::args::{Bench, Common};
 use super::session::Session;

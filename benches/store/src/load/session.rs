@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use kijabi_common::clock;
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::StoreFlags;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::args::Common;
@@ -47,11 +47,10 @@ impl Session {
         let mut session = Self::new(common, store)?;
         if store.login()?.is_some() {
             let first = &common.endpoints[0];
-            let member =
-                store.connect(first).await.with_context(|| format!("logging in at {first}"))?;
-            let request = member.request(());
-            let token = request.metadata().get("token").map(|token| token.to_str()).transpose()?;
-            session.dialer.token = token.map(Arc::from);
+            let client = kijabi_store_client::Client::new(store.clone());
+            let member = client.connect(first).await.context("logging in")?;
+            let token = member.token().await;
+            session.dialer.token = token.as_ref().map(|it| it.to_str()).transpose()?.map(Arc::from);
         }
         Ok(session)
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kijabi_common::clock;
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::StoreFlags;
 
 use super::Run;
 use super::results::{BESIDE, Metric, REMOTE, Sample, Side};

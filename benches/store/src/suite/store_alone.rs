@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::StoreFlags;
 
 use super::results::{BESIDE, Figure, GENERATOR_NOTE, REMOTE, Results, peer_of};
 use super::{Options, Run, defaults, length, peers, store};

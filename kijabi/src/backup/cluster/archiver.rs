@@ -13,7 +13,7 @@ use kijabi_bucket::Folder;
 use kijabi_common::tasks::Shutdown;
 use kijabi_store::backup::flags::ARCHIVE_MAX_LAG;
 
-use crate::cluster::access::Access;
+use crate::cluster::access;
 use crate::machine::layout;
 use crate::machine::settings::Archive;
 
@@ -29,7 +29,7 @@ pub(crate) async fn run(
     stop: Shutdown,
 ) -> anyhow::Result<()> {
     let metrics = METRICS.get_or_init(|| Metrics::new(prometheus::default_registry())).clone();
-    let source = Access::new(vec![layout::store_socket(&data)], None).0;
+    let source = access::client(vec![layout::store_socket(&data)], None).flags().clone();
     let options = Options {
         source,
         keep: settings.window()?,

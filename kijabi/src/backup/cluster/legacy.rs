@@ -48,7 +48,7 @@ impl Published {
     /// Gives the key the cluster's schedule, into which its own must have been merged.
     pub(super) async fn align(self, slot: &Slot, to: Option<&Schedule>) -> anyhow::Result<()> {
         match to {
-            None => slot.store.delete(KEY).await,
+            None => Ok(slot.store.delete(KEY).await?),
             Some(to) if self.origin == SETTINGS && self.schedule == *to => Ok(()),
             Some(to) => {
                 Self { origin: SETTINGS.to_owned(), schedule: to.clone(), ..self }.save(slot).await

@@ -31,17 +31,16 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
 use kijabi_bucket::{Bucket, Location, Variables, variables};
 use kijabi_common::tasks::{self, Shutdown};
-use kijabi_server::backup::{Endpoint, FileStatus, HashCheck, Import, NewMember, Restored, Source};
+use kijabi_server::backup::{FileStatus, HashCheck, Import, NewMember, Restored, Source};
 use kijabi_store::backup::flags::Moment;
 use kube::api::{DeleteParams, ListParams};
 use kube::{Api, Client};
 
 use self::archive::Contents;
 use crate::cli::machine as flags;
-use crate::cluster::access::Access;
+use crate::cluster::access;
 use crate::cluster::handover::{self, Handover};
 use crate::cluster::key_sync;
-use crate::cluster::store::Client as StoreClient;
 use crate::machine::settings::Settings;
 use crate::machine::{components, key_files, layout, lock, sealed, table};
 use crate::process::say;
@@ -51,7 +50,6 @@ pub(crate) use last::LastBackup;
 pub(crate) use schedule::{BackupRunner, every};
 pub(crate) use staging::{commit_staged, reject_leftovers, replace_store, staged};
 
-const CONNECT_SECONDS: u64 = 10;
 const LOCK: &str = "backup.lock";
 const SNAPSHOT: &str = "backup.snapshot";
 /// A backup's snapshot in the staging directory. Its history stays beside it.
@@ -181,20 +179,16 @@ async fn cancelled(data: &Path, given: &Variables) {
 
 /// Writes a store snapshot into the data directory.
 async fn save_store(data: &Path) -> anyhow::Result<(PathBuf, FileStatus)> {
-    let access = Access::new(vec![layout::store_socket(data)], None);
     // A linearizable read: a partitioned member would otherwise save stale state.
-    let members = async { StoreClient::connect(&access).await?.list().await };
-    members.await.context("this machine's store is not up to date; see `kijabi status`")?;
-    let snapshot = data.join(SNAPSHOT);
-    let endpoint = Endpoint {
-        url: layout::store_socket(data),
-        cacert: None,
-        cert: None,
-        key: None,
-        user: None,
-        dial_timeout: std::time::Duration::from_secs(CONNECT_SECONDS),
+    let current = async {
+        let member = access::client(vec![layout::store_socket(data)], None).any().await?;
+        member.members().await?;
+        anyhow::Ok(member)
     };
-    let saved = kijabi_server::backup::save(&endpoint, &snapshot).await?;
+    let member =
+        current.await.context("this machine's store is not up to date; see `kijabi status`")?;
+    let snapshot = data.join(SNAPSHOT);
+    let saved = kijabi_server::backup::save(&member, &snapshot).await?;
     Ok((snapshot, saved.status))
 }
 

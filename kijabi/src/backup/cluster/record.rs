@@ -9,13 +9,13 @@ use std::time::Duration;
 use k8s_openapi::api::coordination::v1::Lease;
 use kijabi_bucket::Variables;
 use kijabi_client::time;
+use kijabi_store_client::Client as Store;
 use kube::{Api, Client};
 use serde::{Deserialize, Serialize};
 
 use super::every;
 use super::schedule::LEASE;
-use crate::cluster::access::Access;
-use crate::cluster::store::Client as StoreClient;
+use crate::cluster::access;
 use crate::machine::settings::Schedule;
 
 pub(super) const KEY: &str = "/kijabi/backup";
@@ -52,8 +52,8 @@ impl Record {
 pub(super) async fn publish(data: &Path, machine: &str, of: &Schedule, failure: Option<String>) {
     let record = Record::new(machine, of, failure);
     let written = async {
-        let store = StoreClient::connect(&Access::of_machine(data)).await?;
-        store.put(KEY.as_bytes(), serde_json::to_vec(&record)?, 0).await
+        let store = access::own_member(data).await?;
+        Ok(store.put(KEY.as_bytes(), serde_json::to_vec(&record)?, 0).await?)
     };
     warn_if_failed(written.await);
 }
@@ -67,17 +67,16 @@ pub(super) async fn fail_local(
 ) {
     let (key, record) = (format!("{LOCAL_PREFIX}{machine}"), Record::new(machine, of, Some(why)));
     let written = async {
-        let store = StoreClient::connect(&Access::of_machine(data)).await?;
+        let store = access::own_member(data).await?;
         let lease = store.grant_lease(ttl.as_secs().try_into()?).await?;
-        store.put(key.as_bytes(), serde_json::to_vec(&record)?, lease).await
+        Ok(store.put(key.as_bytes(), serde_json::to_vec(&record)?, lease).await?)
     };
     warn_if_failed(written.await);
 }
 
 pub(super) async fn clear_local(data: &Path, machine: &str) {
     let key = format!("{LOCAL_PREFIX}{machine}");
-    let deleted =
-        async { StoreClient::connect(&Access::of_machine(data)).await?.delete(&key).await };
+    let deleted = async { Ok(access::own_member(data).await?.delete(&key).await?) };
     warn_if_failed(deleted.await);
 }
 
@@ -89,11 +88,11 @@ fn warn_if_failed(written: anyhow::Result<()>) {
 
 /// How many backups the last holder of the Lease has kept.
 pub(super) async fn retention(data: &Path) -> anyhow::Result<Option<u32>> {
-    Ok(load(&Access::of_machine(data)).await?.map(|it| it.schedule.keep))
+    Ok(load(&access::of_machine(data)).await?.map(|it| it.schedule.keep))
 }
 
-async fn load(access: &Access) -> anyhow::Result<Option<Record>> {
-    let store = StoreClient::connect(access).await?;
+async fn load(access: &Store) -> anyhow::Result<Option<Record>> {
+    let store = access.any().await?;
     if store.get(&format!("/registry/leases/kube-system/{LEASE}")).await?.is_none() {
         return Ok(None);
     }
@@ -102,7 +101,7 @@ async fn load(access: &Access) -> anyhow::Result<Option<Record>> {
 
 /// Whether the last attempt, on any machine, failed. True if that is unknown.
 pub(super) async fn has_failed(data: &Path) -> bool {
-    !matches!(load(&Access::of_machine(data)).await, Ok(None | Some(Record { failure: None, .. })))
+    !matches!(load(&access::of_machine(data)).await, Ok(None | Some(Record { failure: None, .. })))
 }
 
 /// What is wrong with the scheduled backups, and what to do.
@@ -111,8 +110,8 @@ pub(crate) async fn problem(
     data: &Path,
     client: &Client,
 ) -> anyhow::Result<Option<(Option<String>, String, String)>> {
-    let access = Access::of_machine(data);
-    let local = StoreClient::connect(&access).await?.below(LOCAL_PREFIX).await?;
+    let access = access::of_machine(data);
+    let local = access.any().await?.below(LOCAL_PREFIX).await?;
     if let Some(pair) = local.first() {
         let record: Record = serde_json::from_slice(&pair.value)?;
         let remedy = format!("check {}", record.schedule.folder);

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use kijabi_bucket::Location;
 use kijabi_common::tasks;
+use kijabi_store_client::Connection;
 
-use crate::cluster::access::Access;
-use crate::cluster::store::Client as StoreClient;
+use crate::cluster::access;
 use crate::machine::settings::Schedule;
 
 /// Followed by the destination.
@@ -39,11 +39,11 @@ fn resolve(path: &Path) -> Option<PathBuf> {
     path.ancestors().find_map(|it| Some(it.canonicalize().ok()?.join(path.strip_prefix(it).ok()?)))
 }
 
-async fn noted(store: &StoreClient, key: &str) -> anyhow::Result<Option<u32>> {
+async fn noted(store: &Connection, key: &str) -> anyhow::Result<Option<u32>> {
     Ok(store.get(key).await?.and_then(|it| serde_json::from_slice(&it).ok()))
 }
 
-pub(super) async fn note(store: &StoreClient, of: &Schedule) -> anyhow::Result<()> {
+pub(super) async fn note(store: &Connection, of: &Schedule) -> anyhow::Result<()> {
     if noted(store, &key(&of.folder)).await? != Some(of.keep) {
         for key in keys(&of.folder).await.iter().rev() {
             store.put(key.as_bytes(), of.keep.to_string().into(), 0).await?;
@@ -53,7 +53,7 @@ pub(super) async fn note(store: &StoreClient, of: &Schedule) -> anyhow::Result<(
 }
 
 /// Raises the number of a schedule to the one that its destination had last.
-pub(super) async fn raise(store: &StoreClient, schedule: &mut Schedule) -> anyhow::Result<()> {
+pub(super) async fn raise(store: &Connection, schedule: &mut Schedule) -> anyhow::Result<()> {
     for key in keys(&schedule.folder).await {
         schedule.keep = schedule.keep.max(noted(store, &key).await?.unwrap_or(0));
     }
@@ -63,7 +63,7 @@ pub(super) async fn raise(store: &StoreClient, schedule: &mut Schedule) -> anyho
 /// The number for a schedule that was given without one.
 pub(crate) async fn for_untyped(data: &Path, schedule: &Schedule) -> anyhow::Result<u32> {
     let mut schedule = schedule.clone();
-    raise(&StoreClient::connect(&Access::of_machine(data)).await?, &mut schedule).await?;
+    raise(&access::own_member(data).await?, &mut schedule).await?;
     Ok(schedule.keep)
 }
 

@@ -23,9 +23,8 @@ use kube::{Api, Client};
 use prometheus::{IntCounter, IntGauge};
 
 use super::{LastBackup, archive, record, setting};
-use crate::cluster::access::Access;
+use crate::cluster::access;
 use crate::cluster::bootstrap_token;
-use crate::cluster::store::Client as StoreClient;
 use crate::machine::api;
 use crate::machine::settings::Schedule;
 
@@ -217,7 +216,7 @@ impl BackupRunner {
     /// Names this cluster in its backups. A new cluster at the same address has the same store id, and
     /// a restored copy has the same namespaces, so it takes both.
     async fn owner(&self) -> anyhow::Result<String> {
-        let store = StoreClient::connect(&Access::of_machine(&self.data)).await?;
+        let store = access::own_member(&self.data).await?;
         let id = store.status().await?.header.unwrap_or_default().cluster_id;
         let namespaces = Api::<Namespace>::all(api::client(&self.data).await?);
         // At a cluster's first start, the API server may not have created it yet.

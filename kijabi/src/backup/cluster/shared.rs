@@ -134,7 +134,7 @@ pub(crate) async fn schedule(data: &Path) -> Option<Schedule> {
 /// Lets a new cluster make local backups whenever it has no other schedule.
 pub(crate) async fn begin_local(data: &Path) -> anyhow::Result<()> {
     let from = time::now().as_second() + LOCAL_AFTER_SECONDS;
-    Slot::open(data).await?.store.put(LOCAL_KEY.as_bytes(), from.to_string().into(), 0).await
+    Ok(Slot::open(data).await?.store.put(LOCAL_KEY.as_bytes(), from.to_string().into(), 0).await?)
 }
 
 /// Runs `kijabi backup unschedule`.

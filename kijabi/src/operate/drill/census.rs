@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
+use kijabi_store_client::Connection;
 use kube::api::{ApiResource, DynamicObject, ListParams};
 use kube::{Api, Client, ResourceExt as _};
 
-use crate::cluster::store::Client as StoreClient;
 use crate::machine::api;
 use crate::process::say;
 
@@ -27,11 +27,11 @@ const READY_TIMEOUT: Duration = Duration::from_secs(30);
 type Keys = BTreeMap<(String, String), String>;
 
 pub(super) struct Census {
-    store: StoreClient,
+    store: Connection,
     unread: Keys,
 }
 
-async fn keys(store: &StoreClient) -> anyhow::Result<Keys> {
+async fn keys(store: &Connection) -> anyhow::Result<Keys> {
     let (mut all, mut from) = (Keys::new(), FIRST.as_bytes().to_vec());
     loop {
         let page = store.range(from, END, PAGE.into()).await?;
@@ -90,7 +90,7 @@ async fn resources(client: &Client) -> anyhow::Result<Vec<ApiResource>> {
 
 impl Census {
     /// Must run before the API server starts and writes.
-    pub(super) async fn take(store: StoreClient) -> anyhow::Result<Self> {
+    pub(super) async fn take(store: Connection) -> anyhow::Result<Self> {
         Ok(Self { unread: keys(&store).await?, store })
     }
 

@@ -23,8 +23,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::census::Census;
 use crate::backup::cluster::{self as backup, Description};
 use crate::cli::backup::Drill;
-use crate::cluster::access::Access;
-use crate::cluster::store::Client as StoreClient;
+use crate::cluster::access;
 use crate::machine::{address_state, encryption, layout};
 use crate::process::{component, say};
 use crate::run::assembly::Assembly;
@@ -125,8 +124,7 @@ async fn isolated(
         (Some(data.join(layout::HISTORY_DIR)), false);
     Assembly::run(OnError::Return, stop, async |assembly| {
         assembly.start_store(store, Options::default()).await?;
-        let census =
-            Census::take(StoreClient::connect(&Access::new(vec![socket], None)).await?).await?;
+        let census = Census::take(access::client(vec![socket], None).any().await?).await?;
         let api = assembly.start_api(config, description.cluster.service_ranges()?, None).await?;
         let kubeconfig = api.pki().admin_kubeconfig()?;
         let client = component::client(&kubeconfig).await?;

@@ -14,9 +14,8 @@ use serde_json::json;
 
 use super::Driver;
 use crate::cli::rotation::{SecretsEncrypt, Waiting};
-use crate::cluster::access::Access;
+use crate::cluster::access;
 use crate::cluster::rotation::Change;
-use crate::cluster::store::Client as StoreClient;
 use crate::machine::encryption::{self, NewKey};
 use crate::process::say;
 
@@ -134,7 +133,7 @@ fn answered<T>(outcome: kube::Result<T>) -> anyhow::Result<kube::Result<T>> {
 
 /// Counts the stored Secrets by encryption key.
 async fn stored(driver: &Driver) -> anyhow::Result<BTreeMap<String, usize>> {
-    let store = StoreClient::connect(&Access::of_machine(&driver.data)).await?;
+    let store = access::own_member(&driver.data).await?;
     let (mut from, mut counts) = (PREFIX.as_bytes().to_vec(), BTreeMap::new());
     loop {
         let page = store.range(from, END, STORE_PAGE).await.context("cannot read the store")?;

@@ -10,9 +10,8 @@ use super::gate::Gate;
 use super::remote::Remote;
 use super::{check_skipped, list_nodes, plan, settled};
 use crate::cli::upgrade::Upgrade;
-use crate::cluster::access::Access;
+use crate::cluster::access;
 use crate::cluster::level;
-use crate::cluster::store::Client as StoreClient;
 use crate::process::say;
 use crate::program::{PREVIOUS_PATH, State};
 
@@ -37,7 +36,7 @@ pub(super) async fn run(args: &Upgrade, data: &Path, gate: &Gate<'_>) -> anyhow:
             .map_err(|why| anyhow::anyhow!("{name}: {why:#}; nothing was changed{remedy}"))?;
         machines.push(machine);
     }
-    for member in StoreClient::connect(&Access::of_machine(data)).await?.list().await? {
+    for member in access::own_member(data).await?.members().await? {
         ensure!(
             machines.iter().any(|it| it.0.name == member.name),
             "the control plane machine {:?} cannot be left out: upgrade it, or `kijabi remove` it",

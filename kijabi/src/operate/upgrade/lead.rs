@@ -12,8 +12,7 @@ use kijabi_client::time;
 use kube::Api;
 use kube::api::PostParams;
 
-use crate::cluster::access::Access;
-use crate::cluster::store::Client as StoreClient;
+use crate::cluster::access;
 use crate::machine::{api, lease_identity};
 use crate::run::assembly::{CONTROLLERS, SCHEDULER};
 
@@ -49,16 +48,17 @@ pub(super) async fn take(
 }
 
 async fn take_store(data: &Path) -> anyhow::Result<()> {
-    let access = Access::of_machine(data);
-    let store = StoreClient::connect(&access).await?;
+    let access = access::of_machine(data);
+    let store = access.any().await?;
     let status = store.status().await?;
     let own = status.header.unwrap_or_default().member_id;
     if status.leader == own {
         return Ok(());
     }
-    let leader = store.members(false).await?.into_iter().find(|it| it.id == status.leader);
+    let leader =
+        store.member_list(false).await?.members.into_iter().find(|it| it.id == status.leader);
     let urls = leader.context("there is no leader")?.client_ur_ls;
-    StoreClient::connect(&access.at(urls)).await?.move_leader(own).await?;
+    access.at(urls).any().await?.move_leader(own).await?;
     bail!("another member took the lead")
 }
 

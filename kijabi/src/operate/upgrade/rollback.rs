@@ -12,8 +12,7 @@ use super::gate::check_quorum_without;
 use super::remote::Remote;
 use super::{check_skipped, list_nodes, plan, settled, wait};
 use crate::cli::upgrade::Upgrade;
-use crate::cluster::access::Access;
-use crate::cluster::store::Client as StoreClient;
+use crate::cluster::access;
 use crate::machine::pid;
 use crate::machine::settings::Settings;
 use crate::process::say;
@@ -159,11 +158,12 @@ async fn roll_back(
     }
     ensure!(state.program != before.program, "it still runs the new program");
     // The next control plane machine may restart only when this one's member is in the quorum again.
-    let access = Access::of_machine(data);
+    let access = access::of_machine(data);
     wait(args.timeout, async || {
-        let members = StoreClient::connect(&access).await?.list().await?;
+        let members = access.any().await?.members().await?;
         let Some(member) = members.into_iter().find(|it| it.name == *name) else { return Ok(()) };
-        StoreClient::connect(&access.at(member.client_ur_ls)).await?.list().await.map(drop)
+        access.at(member.client_ur_ls).any().await?.members().await?;
+        Ok(())
     })
     .await?;
     say(format_args!("[rollback] {name} runs the previous program"));

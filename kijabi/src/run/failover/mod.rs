@@ -22,6 +22,7 @@ use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks::Shutdown;
 use kijabi_controllers::suspects::{TAINT, is_suspected};
 use kijabi_model::well_known::CONTROL_PLANE;
+use kijabi_store_client::Connection;
 use kube::api::{Patch, PatchParams};
 use kube::runtime::watcher::Config;
 use kube::{Api, Client, ResourceExt as _};
@@ -29,8 +30,7 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use self::probes::{Alive, Answer, Endpoints};
-use crate::cluster::access::Access;
-use crate::cluster::store::Client as StoreClient;
+use crate::cluster::access;
 use crate::machine::reachability::{self, Target};
 use crate::machine::settings::ControlPlane;
 use crate::machine::{api, store_args};
@@ -93,7 +93,7 @@ struct Watched {
 
 /// Runs the detector until `stop`.
 pub(super) async fn run(options: Options, stop: Shutdown) -> anyhow::Result<()> {
-    let store = StoreClient::connect(&Access::of_machine(&options.data)).await?;
+    let store = access::own_member(&options.data).await?;
     let (nodes, api) = (Cache::<Node>::new(&[]), Api::all(options.client.clone()));
     kijabi_client::cache::spawn_watch(
         "failure-detector",
@@ -109,7 +109,7 @@ pub(super) async fn run(options: Options, stop: Shutdown) -> anyhow::Result<()> 
     Ok(())
 }
 
-async fn detect(options: &Options, store: &StoreClient, nodes: &Cache<Node>) {
+async fn detect(options: &Options, store: &Connection, nodes: &Cache<Node>) {
     let (mut all, mut endpoints) = (Vec::<Watched>::new(), Endpoints::default());
     let (client, mut rounds) = (&options.client, clock::every(ROUND));
     loop {
@@ -163,7 +163,7 @@ fn consult(options: &Options, all: &[Watched]) {
     }
 }
 
-async fn leads(store: &StoreClient) -> bool {
+async fn leads(store: &Connection) -> bool {
     let Ok(Ok(status)) = timeout(ROUND, store.status()).await else { return false };
     status.header.is_some_and(|header| header.member_id == status.leader)
 }

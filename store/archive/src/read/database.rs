@@ -17,7 +17,7 @@ use kijabi_server::backup::{HashCheck, SnapshotFile};
 use prost::Message as _;
 
 use super::Replay;
-use crate::format::{Segment, row_of};
+use crate::format::Segment;
 use crate::snapshot::{self, scan};
 
 /// For a lease that was gone before the archiver could ask for it.
@@ -127,7 +127,7 @@ impl Plan {
             let segment = Segment::decode(file.into()).context("a work file")?;
             segment.header.leases.iter().for_each(|it| note_ttl(&mut ttls, it.id, it.ttl));
             replay.visit(&segment, |event, sub| {
-                let (row, record) = row_of(event, sub);
+                let (row, record) = Row::of_event(event, sub);
                 if row.main > self.after && row.main <= self.revision {
                     visit(row, record)
                 } else {

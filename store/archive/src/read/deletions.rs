@@ -4,9 +4,10 @@ use bytes::Bytes;
 use futures::TryStreamExt as _;
 use kijabi_bucket::Folder;
 use kijabi_machine::KeyRange;
+use kijabi_machine::Row;
 
 use super::Replay;
-use crate::format::{Mark, Segment, row_of};
+use crate::format::{Mark, Segment};
 use crate::index::Index;
 
 /// The result of a search.
@@ -65,7 +66,7 @@ pub async fn deletions(folder: &Folder, key: &[u8], range_end: &[u8]) -> anyhow:
             undated = found.len();
         }
         replay.visit(&segment, |event, sub| {
-            let (row, record) = row_of(event, sub);
+            let (row, record) = Row::of_event(event, sub);
             if !row.tombstone || !range.contains(&record.key) {
                 return Ok(());
             }

@@ -7,7 +7,7 @@ pub(crate) mod restore;
 pub(crate) mod verify;
 
 use kijabi_proto::mvccpb::Event;
-use kijabi_source::revision_of;
+use kijabi_store_client::revision_of;
 
 use crate::format::Segment;
 

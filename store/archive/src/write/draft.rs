@@ -5,7 +5,7 @@ use std::collections::{HashSet, VecDeque};
 use bytes::Bytes;
 use kijabi_proto::mvccpb::Event;
 use kijabi_proto::standby::Lease;
-use kijabi_source::{Batch, revision_of};
+use kijabi_store_client::{Batch, revision_of};
 use prost::Message as _;
 
 use crate::format::{HEAD_BYTES, Header, Mark, Segment, fingerprint_of};
@@ -64,10 +64,9 @@ impl Draft {
         self.marks.back().copied().unwrap_or(self.header.until)
     }
 
-    /// Adds the events that the chain lacks.
+    /// Adds the events that follow the chain's last revision.
     pub(super) fn push(&mut self, batch: Batch) {
-        let known = self.header.revision;
-        for event in batch.events.into_iter().filter(|it| revision_of(it) > known) {
+        for event in batch.events {
             event.encode_length_delimited(&mut self.events).expect("a Vec has room");
             let lease = event.kv.as_ref().map_or(0, |it| it.lease);
             if lease != 0 && self.named_leases.insert(lease) {

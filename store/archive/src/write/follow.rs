@@ -14,7 +14,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_proto::standby::Lease;
-use kijabi_source::{self as source, Head, Link, Revisions};
+use kijabi_store_client::{self as source, Connection, Follower, Head};
 use tokio::sync::mpsc;
 use tokio::time::Interval;
 
@@ -48,11 +48,11 @@ struct Reading {
     compacted: i64,
 }
 
-struct Follower<'a> {
+struct Session<'a> {
     archiver: &'a Archiver,
-    link: &'a Link,
+    link: &'a Connection,
     draft: &'a mut Draft,
-    revisions: Revisions,
+    revisions: Follower,
     readings: mpsc::Receiver<Result<Reading, source::Error>>,
     /// When the watch last brought events, or lacked none.
     heard: Instant,
@@ -63,28 +63,29 @@ struct Follower<'a> {
 
 pub(super) async fn run(
     archiver: &Archiver,
-    link: &Link,
+    link: &Connection,
     draft: &mut Draft,
-    revisions: Revisions,
+    revisions: Follower,
     stop: &Shutdown,
 ) -> anyhow::Result<End> {
     let (sender, readings) = mpsc::channel(READINGS_MAX);
     let (heard, compacted) = (clock::now(), draft.header.compacted);
-    let mut follower =
-        Follower { archiver, link, draft, revisions, readings, heard, bytes: 0, last: None };
+    let mut session =
+        Session { archiver, link, draft, revisions, readings, heard, bytes: 0, last: None };
     let reading = async {
         let Err(error) = keep_reading(link, compacted, archiver.interval(), &sender).await;
         let _ = sender.send(Err(error)).await;
         std::future::pending::<Infallible>().await
     };
     tokio::select! {
-        ended = follower.run(stop) => ended,
+        ended = session.run(stop) => ended,
         never = reading => match never {},
+        never = archiver.source.keep_learning(link) => match never {},
     }
 }
 
 async fn keep_reading(
-    link: &Link,
+    link: &Connection,
     mut compacted: i64,
     interval: Duration,
     readings: &mpsc::Sender<Result<Reading, source::Error>>,
@@ -102,7 +103,7 @@ async fn keep_reading(
     }
 }
 
-impl Follower<'_> {
+impl Session<'_> {
     async fn run(&mut self, stop: &Shutdown) -> anyhow::Result<End> {
         let mut ticks = clock::every(self.archiver.interval());
         loop {
@@ -130,8 +131,8 @@ impl Follower<'_> {
                         self.draft.push(batch);
                         self.heard = clock::now();
                     }
-                    Err(gap @ source::Error::Gap { .. }) => {
-                        return Ok(Some(End::Broken(Break::Restored(gap.to_string()))));
+                    Err(why @ source::Error::Restored(_)) => {
+                        return Ok(Some(End::Broken(Break::Restored(why.to_string()))));
                     }
                     Err(error) => return Err(error.into()),
                 },

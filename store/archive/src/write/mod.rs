@@ -15,16 +15,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
+use anyhow::ensure;
+use futures::FutureExt as _;
 use kijabi_bucket::Folder;
 use kijabi_common::backoff::{Backoff, Retries};
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::rng;
 use kijabi_common::tasks::Shutdown;
-use kijabi_source::{Head, Link, Revisions};
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::{self as source, Client, Connection, Follower, Head, StoreFlags};
 use parking_lot::Mutex;
 
 use self::draft::Draft;
@@ -42,7 +40,6 @@ const SNAPSHOT_AGAIN: Backoff =
     Backoff { min: Duration::from_secs(1), max: Duration::from_secs(600) };
 /// After following for so long, earlier failures no longer count.
 const STEADY: Duration = Duration::from_secs(10);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// It is written before each snapshot, so that a dead destination costs the source none.
 const NOTE: (&str, &str) =
     ("kijabi-archive.txt", "An archive of an etcd v3 store. `kijabi backup status` reads it.\n");
@@ -67,6 +64,7 @@ pub struct Options {
 /// Keeps an archive current.
 pub struct Archiver {
     folder: Folder,
+    source: Client,
     options: Options,
     metrics: Metrics,
     /// As [`Header::writer`].
@@ -106,6 +104,20 @@ pub async fn probe(folder: &Folder) -> anyhow::Result<()> {
     folder.replace(NOTE.0, NOTE.1.into()).await
 }
 
+/// Fails unless the member admits an archiver.
+async fn check_member(link: Connection) -> Result<Connection, source::Error> {
+    link.check_rights().await?;
+    // That is how a standby fences the etcd that it has replaced. A Kijabi refuses by itself.
+    let has_alarm = link.status().await?.errors.iter().any(|it| it.contains("CORRUPT"));
+    if has_alarm && link.record().await?.is_none() {
+        return Err(source::Error::failed(
+            &link.url,
+            "it is fenced or damaged: it has a CORRUPT alarm",
+        ));
+    }
+    Ok(link)
+}
+
 impl Archiver {
     /// Touches nothing yet.
     pub fn new(folder: Folder, options: Options, metrics: Metrics) -> Self {
@@ -114,6 +126,7 @@ impl Archiver {
         let identity = hasher.finish();
         Self {
             folder,
+            source: Client::new(options.source.clone()),
             options,
             metrics,
             identity,
@@ -123,19 +136,9 @@ impl Archiver {
     }
 
     /// Fails unless one endpoint admits it, and the destination can be listed and written.
-    /// [`Self::run`] then begins with that endpoint.
-    pub async fn check(&mut self) -> anyhow::Result<()> {
-        let (endpoints, mut failures) = (self.options.source.endpoints.iter(), Vec::new());
-        let mut attempts: FuturesUnordered<_> =
-            endpoints.enumerate().map(|(at, url)| self.connect(url).map_ok(move |_| at)).collect();
-        let working = loop {
-            match attempts.next().await.ok_or_else(|| anyhow!(failures.join("; ")))? {
-                Ok(at) => break at,
-                Err(error) => failures.push(format!("{error:#}")),
-            }
-        };
-        drop(attempts);
-        self.options.source.endpoints.rotate_left(working);
+    pub async fn check(&self) -> anyhow::Result<()> {
+        // A client of its own, or archiving would begin with the endpoint after the one that passes.
+        self.source.at(self.source.urls()).choose(check_member).await?;
         Index::list(&self.folder).await?.tail(&self.folder).await?;
         probe(&self.folder).await?;
         snapshot::work_file(&self.options.work_dir).map(drop)
@@ -155,21 +158,6 @@ impl Archiver {
         self.options.max_lag / 2
     }
 
-    async fn connect(&self, url: &str) -> anyhow::Result<Link> {
-        let connecting = tokio::time::timeout(CONNECT_TIMEOUT, self.options.source.connect(url));
-        let connection = connecting.await.map_err(|_| anyhow!("no answer in time")).flatten();
-        let link = Link { url: url.to_owned(), connection: connection.context(url.to_owned())? };
-        link.check_rights().await?;
-        // That is how a standby fences the etcd that it has replaced. A Kijabi refuses by itself.
-        if link.status().await?.errors.iter().any(|it| it.contains("CORRUPT")) {
-            ensure!(
-                link.record().await?.is_some(),
-                "{url} is fenced or damaged: it has a CORRUPT alarm"
-            );
-        }
-        Ok(link)
-    }
-
     async fn keep_following(&self, stop: &Shutdown) {
         let (snapshots, next_snapshot) = (SNAPSHOT_AGAIN.retries(), clock::now());
         let mut memory = Memory {
@@ -182,9 +170,9 @@ impl Archiver {
             next_snapshot,
         };
         let mut retries = RECONNECT.retries();
-        for url in self.options.source.endpoints.iter().cycle() {
+        loop {
             let started = clock::now();
-            let ended = self.session(url, &mut memory, stop).await;
+            let ended = self.session(&mut memory, stop).await;
             if self.written.lock().take().is_some() && started.elapsed() > STEADY {
                 retries.reset();
                 memory.snapshots.reset();
@@ -200,10 +188,15 @@ impl Archiver {
         }
     }
 
-    async fn session(&self, url: &str, memory: &mut Memory, stop: &Shutdown) -> anyhow::Result<()> {
+    async fn session(&self, memory: &mut Memory, stop: &Shutdown) -> anyhow::Result<()> {
         memory.is_covered = false;
         let opening = async {
-            let link = self.connect(url).await?;
+            // Only a read tells a member that serves from one that is cut off, or is a standby.
+            let serves = |link| async move {
+                let link = check_member(link).await?;
+                link.head().await.map(|_| link)
+            };
+            let link = self.source.choose(serves).await?;
             anyhow::Ok(self.open(&link, memory).await?.map(|it| (link, it)))
         };
         let opened = tokio::select! {
@@ -230,15 +223,15 @@ impl Archiver {
     /// Returns the next segment, and a watch from its revision. `None` after a wait.
     async fn open(
         &self,
-        link: &Link,
+        link: &Connection,
         memory: &mut Memory,
-    ) -> anyhow::Result<Option<(Draft, Revisions)>> {
+    ) -> anyhow::Result<Option<(Draft, Follower)>> {
         let index = Index::list(&self.folder).await?;
         let tail = index.tail(&self.folder).await?;
         // After the tail was read, so that it cannot be older.
         let head = link.head().await?;
         let Some(tail) = tail else {
-            return self.begin(link, head, &index, None, memory).await;
+            return self.begin(link, &index, None, memory).await;
         };
         let noted =
             memory.broken.as_ref().filter(|it| it.0 == tail.header.chain).map(|it| it.1.clone());
@@ -256,18 +249,12 @@ impl Archiver {
             return Ok(None);
         }
         match resumed {
-            Ok((revisions, first)) => {
-                let mut draft = Draft::after(&tail);
-                if let Some(batch) = first {
-                    draft.push(batch);
-                }
-                Ok(Some((draft, revisions)))
-            }
+            Ok(revisions) => Ok(Some((Draft::after(&tail), revisions))),
             Err(mut why) => {
                 if memory.is_stranger {
                     why = Break::Restored("the source is another store".into());
                 }
-                self.begin(link, head, &index, Some((&tail.header, why)), memory).await
+                self.begin(link, &index, Some((&tail.header, why)), memory).await
             }
         }
     }
@@ -276,7 +263,7 @@ impl Archiver {
     /// that writer archives another store. `head` is the source's, if that continues the chain.
     async fn wait_for_silence(
         &self,
-        link: &Link,
+        link: &Connection,
         mut head: Option<Head>,
         mut last: Header,
         mut end: u64,
@@ -316,21 +303,19 @@ impl Archiver {
     /// Begins a chain with a snapshot.
     async fn begin(
         &self,
-        link: &Link,
-        head: Head,
+        link: &Connection,
         index: &Index,
         ended: Option<(&Header, Break)>,
         memory: &mut Memory,
-    ) -> anyhow::Result<Option<(Draft, Revisions)>> {
+    ) -> anyhow::Result<Option<(Draft, Follower)>> {
         if clock::now() < memory.next_snapshot {
             tokio::time::sleep_until(memory.next_snapshot).await;
             return Ok(None);
         }
         probe(&self.folder).await?;
-        // First, so that a compaction during the snapshot cannot take what follows it.
-        let revisions = link.revisions(head.revision, true).await?;
         let started = clock::now();
         let begun = async {
+            let head = link.head().await?;
             let asked = ended.as_ref().map_or(0, |it| it.0.revision);
             let taken = snapshot::take(link, head, asked, &self.options.work_dir).await?;
             let header = resume::first_header(head, index, ended, &taken);
@@ -340,9 +325,9 @@ impl Archiver {
             self.folder.upload(&name, taken.packed).await?;
             anyhow::Ok(header)
         };
-        let header = begun.await;
+        let begun = link.watch_during(begun).await;
         memory.next_snapshot = clock::now() + memory.snapshots.failed().max(started.elapsed());
-        let mut header = header?;
+        let (mut header, watch) = begun?;
         if header.reason.is_empty() && memory.quiet_at.is_some() {
             header.reason = "the earlier files have disappeared".into();
             self.metrics.set_lost(true);
@@ -354,6 +339,7 @@ impl Archiver {
             self.metrics.note_gap();
             tracing::warn!(timeline, revision, reason, "the archive begins again with a snapshot");
         }
+        let revisions = watch.follow(link, header.revision);
         Ok(Some((Draft::new(header), revisions)))
     }
 }

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use kijabi_common::rng;
-use kijabi_source::{Batch, Head, Link, Revisions, revision_of};
+use kijabi_store_client::{self as source, Connection, FirstEvent, Follower, Head, Seen};
 
 use crate::format::{Header, Mark, Segment, fingerprint_of};
 use crate::index::Index;
@@ -27,29 +27,23 @@ pub(super) enum Break {
     Restored(String),
 }
 
-/// A watch from the chain's last revision, and what was read from it.
-type Resumed = Result<(Revisions, Option<Batch>), Break>;
+/// The revisions after the chain's last one.
+type Resumed = Result<Follower, Break>;
 
 /// What a linearizable read of the source tells against the chain.
 pub(super) fn contradiction(last: &Header, head: &Head) -> Option<Break> {
-    let restored =
-        |why: String| Some(Break::Restored(format!("the source was restored or replaced: {why}")));
-    if head.cluster_id != last.cluster_id {
-        restored(format!("its cluster id is {:x}, and was {:x}", head.cluster_id, last.cluster_id))
-    } else if head.revision < last.until.revision {
-        restored(format!("its revision is {}, and was {}", head.revision, last.until.revision))
-    } else if let Some(index) = head.raft_index.filter(|it| *it < last.raft_index) {
-        restored(format!("its Raft index is {index}, and was {}", last.raft_index))
-    } else if head.time_ms + CLOCK_STEP_MS_MAX < last.until.asked_ms {
-        Some(Break::Gap("the archiver's clock went back".into()))
-    } else {
-        None
+    let revision = last.until.revision;
+    let seen = Seen { cluster_id: last.cluster_id, revision, raft_index: last.raft_index };
+    if let Err(why) = head.check_continues(seen) {
+        return Some(Break::Restored(format!("the source was restored or replaced: {why}")));
     }
+    let has_gone_back = head.time_ms + CLOCK_STEP_MS_MAX < last.until.asked_ms;
+    has_gone_back.then(|| Break::Gap("the archiver's clock went back".into()))
 }
 
 /// `noted` is what an earlier watch of this chain has found.
 pub(super) async fn check(
-    link: &Link,
+    link: &Connection,
     head: Head,
     index: &Index,
     last: &Header,
@@ -71,20 +65,17 @@ pub(super) async fn check(
     if head.revision - revision > ETCD_BACKLOG_MAX && link.record().await?.is_none() {
         return gap(format!("{} revisions are too many to ask of etcd", head.revision - revision));
     }
-    // At the last revision, not after it: its repetition shows that the history is the same. Also,
-    // etcd before 3.6 drops the deletions of the compacted revision (etcd#18089).
-    let (mut revisions, mut first) = (link.revisions(revision, true).await?, None);
-    if last.first_row != 0 && compacted < revision {
-        let batch = tokio::time::timeout(REPEAT_TIMEOUT, revisions.next()).await;
-        let batch = batch.context("the source's watch is silent")??;
-        let repeated = batch.events.first().filter(|it| revision_of(it) == revision);
-        if repeated.map(fingerprint_of) != Some(last.first_row) {
-            let is_compacted = link.compacted_above(revision - 1).await?.is_some();
-            ensure!(!is_compacted, "the source has just compacted revision {revision}");
-            let why = format!("the source was restored: its revision {revision} is another one");
-            return Ok(Err(Break::Restored(why)));
-        }
-        first = Some(batch);
+    let first_row = last.first_row;
+    let first = if first_row != 0 && compacted < revision {
+        FirstEvent::Known(Box::new(move |event| fingerprint_of(event) == first_row))
+    } else {
+        FirstEvent::Unknown
+    };
+    let mut revisions = link.follow(revision, first);
+    let confirmed = tokio::time::timeout(REPEAT_TIMEOUT, revisions.confirm()).await;
+    match confirmed.context("the source's watch is silent")? {
+        Err(why @ source::Error::Restored(_)) => return Ok(Err(Break::Restored(why.to_string()))),
+        confirmed => confirmed?,
     }
     if last.sequence < index.end() {
         return gap(format!("{} is damaged", Segment::name(index.end())));
@@ -92,7 +83,7 @@ pub(super) async fn check(
     if index.snapshots.keys().any(|it| it.chain == last.chain && it.sequence > last.sequence + 1) {
         return gap(format!("the segments after {} are missing", Segment::name(last.sequence)));
     }
-    Ok(Ok((revisions, first)))
+    Ok(Ok(revisions))
 }
 
 /// The header of a new chain's first segment.

@@ -148,7 +148,8 @@ fn is_snapshot_due(index: &Index, last: &Header, keep: Duration) -> bool {
 async fn take_snapshot(archiver: &Archiver, before: &Written) -> anyhow::Result<Duration> {
     let Header { chain, timeline, cluster_id, attached_at, .. } = *before.header;
     super::probe(&archiver.folder).await?;
-    let (link, started) = (archiver.connect(&before.url).await?, clock::now());
+    let link = super::check_member(archiver.source.connect(&before.url).await?).await?;
+    let started = clock::now();
     let head = link.head().await?;
     let is_same = head.cluster_id == cluster_id && head.revision >= before.header.revision;
     ensure!(is_same, "the source has changed");

@@ -48,7 +48,7 @@ pub fn run(args: flags::Archive) -> anyhow::Result<()> {
             (Folder::open(&destination, &kijabi_bucket::variables())?, Registry::new());
         let options = Options { source, keep, max_lag, work_dir, attach: None };
         let metrics = Metrics::new(&registry);
-        let mut archiver = Archiver::new(folder, options, metrics.clone());
+        let archiver = Archiver::new(folder, options, metrics.clone());
         let page: Arc<dyn Handler> =
             Arc::new(Page { refresh: front::process_metrics(&registry), registry });
         let mut servers = Vec::new();

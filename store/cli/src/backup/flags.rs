@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use kijabi_bucket::Location;
 use kijabi_server::backup::{HashCheck, NewMember};
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::StoreFlags;
 
 use crate::kv::Keys;
 
@@ -129,7 +129,7 @@ pub struct Moment {
 
 #[derive(Args, Debug)]
 #[command(mut_arg("dial_timeout", |it| it.default_value("3s")))]
-#[command(mut_arg("command_timeout", |it| it.default_value("5s").help("Timeout of the login")))]
+#[command(mut_arg("command_timeout", |it| it.default_value("5s")))]
 pub struct Archive {
     /// Directory, or s3://BUCKET/KEY.
     pub(crate) destination: Location,
@@ -217,7 +217,7 @@ pub fn keep(text: &str) -> Result<Duration, String> {
 }
 
 fn max_lag(text: &str) -> Result<Duration, String> {
-    let lag = Some(kijabi_store_flags::duration(text)?);
+    let lag = Some(kijabi_store_client::duration(text)?);
     lag.filter(|it| (200..=3_600_000).contains(&it.as_millis()))
         .ok_or_else(|| "give 200ms to 1h".to_owned())
 }

@@ -9,15 +9,15 @@ mod offline;
 pub mod print;
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Context as _;
-use kijabi_server::backup::{
-    EndpointHash, HashCheck, Import, Restored, SnapshotFile, hash_from, save_from,
-};
-use kijabi_store_flags::StoreFlags;
+use kijabi_server::backup::{HashCheck, Import, Restored, SnapshotFile};
+use kijabi_store_client::{Client, StoreFlags};
 
 pub use self::archiver::run as run_archiver;
 use self::flags::Format;
+use self::print::EndpointHash;
 use crate::runtime;
 
 /// Runs `kijabi backup save`.
@@ -42,10 +42,21 @@ fn save_running(flags: &StoreFlags, to: &Path, format: Format) -> anyhow::Result
         anyhow::bail!("snapshot must be requested to one selected node, not multiple [{all}]");
     };
     runtime::run(|_| async move {
-        let member = flags.connect(url).await.with_context(|| url.clone())?;
-        let saved = save_from(&member, url, to, flags.command_timeout).await?;
+        let member = Client::new(flags.clone()).connect(url).await?;
+        let saved = within(flags, url, kijabi_server::backup::save(&member, to)).await??;
         print::status(&saved.status, format)
     })
+}
+
+/// Bounds a call that reads the whole store by `--command-timeout`, if that is given.
+async fn within<T>(
+    flags: &StoreFlags,
+    url: &str,
+    call: impl Future<Output = T>,
+) -> anyhow::Result<T> {
+    let limit = flags.command_timeout.unwrap_or(Duration::MAX);
+    let result = tokio::time::timeout(limit, call).await.ok();
+    result.with_context(|| format!("{url}: it has not finished within {limit:?}"))
 }
 
 /// Runs `kijabi backup restore`.
@@ -151,10 +162,17 @@ pub fn hash(args: flags::Hash) -> anyhow::Result<()> {
     runtime::run(|_| async move {
         let mut hashes = Vec::new();
         let flags = &args.connection.flags;
+        let client = Client::new(flags.clone());
         for url in &flags.endpoints {
-            let member = flags.connect(url).await.with_context(|| url.clone())?;
-            let hash = flags.within(hash_from(&member, url, args.rev)).await;
-            hashes.push((url.clone(), hash.with_context(|| url.clone())??));
+            let member = client.connect(url).await?;
+            let hashed = within(flags, url, member.hash(args.rev)).await?;
+            let hashed = hashed.map_err(|error| anyhow::anyhow!("{url}: {}", error.reason()))?;
+            let hash = EndpointHash {
+                hash: hashed.hash,
+                revision: hashed.hash_revision,
+                compacted: hashed.compact_revision,
+            };
+            hashes.push((url.clone(), hash));
         }
         print::hashes(&hashes, format)
     })

@@ -4,10 +4,18 @@ use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::Context as _;
-use kijabi_server::backup::{EndpointHash, FileStatus, Restored};
+use kijabi_server::backup::{FileStatus, Restored};
 
 use super::flags::Format;
 use crate::output::size;
+
+/// The hash of the key space of a member or a file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct EndpointHash {
+    pub(crate) hash: u32,
+    pub(crate) revision: i64,
+    pub(crate) compacted: i64,
+}
 
 pub(super) fn status(status: &FileStatus, format: Format) -> anyhow::Result<()> {
     let row = vec![
@@ -45,7 +53,11 @@ pub(super) fn hashes(hashes: &[(String, EndpointHash)], format: Format) -> anyho
         .collect();
     let json: Vec<serde_json::Value> = hashes
         .iter()
-        .map(|(name, hash)| serde_json::json!({ "endpoint": name, "hashKV": hash }))
+        .map(|(name, EndpointHash { hash, revision, compacted })| {
+            let hash =
+                serde_json::json!({"hash": hash, "revision": revision, "compacted": compacted});
+            serde_json::json!({ "endpoint": name, "hashKV": hash })
+        })
         .collect();
     let heads = ["ENDPOINT", "HASH", "HASH REVISION", "COMPACT REVISION"];
     print(&heads, &rows, &serde_json::Value::Array(json), format)

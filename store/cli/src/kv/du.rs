@@ -5,14 +5,12 @@ use kijabi_proto::etcdserverpb::RangeRequest;
 use kijabi_proto::etcdserverpb::kv_client::KvClient;
 use kijabi_proto::usage::usage_client::UsageClient;
 use kijabi_proto::usage::{Size, SizesRequest};
-use kijabi_server::status::EtcdError;
 use kijabi_server::usage::{Busiest, Sum as _};
-use kijabi_store_client::Connection;
+use kijabi_store_client::{Connection, Error};
 use prost::Message as _;
 use serde_json::{Value, json};
 use tonic::Code;
 
-use super::connect::{check_root, plain};
 use super::flags::{Format, Groups, Kv};
 use super::print;
 use crate::output::size;
@@ -38,11 +36,13 @@ impl Sums {
 }
 
 pub(super) async fn run(kv: &Kv, flags: &Groups) -> anyhow::Result<()> {
-    let member = kv.target.any().await?;
+    let member = kv.member().await?;
     let mut sums = Sums { groups: Busiest::new(ROWS_MAX), total: Size::default(), revision: 0 };
-    let has_old = from_index(kv, flags, &member, &mut sums).await?;
+    let has_old = from_index(flags, &member, &mut sums).await?;
     if !has_old {
-        from_keys(kv, flags, &check_root(member).await?, &mut sums).await?;
+        // etcd has no call of ours that would ask for the role root.
+        member.check_rights().await?;
+        from_keys(flags, &member, &mut sums).await?;
     }
     let (mut rows, total) = (sums.groups.sorted(), sums.total);
     rows.truncate(flags.limit());
@@ -90,23 +90,17 @@ pub(super) async fn run(kv: &Kv, flags: &Groups) -> anyhow::Result<()> {
 }
 
 /// Returns false if the store has no such call.
-async fn from_index(
-    kv: &Kv,
-    flags: &Groups,
-    member: &Connection,
-    sums: &mut Sums,
-) -> anyhow::Result<bool> {
+async fn from_index(flags: &Groups, member: &Connection, sums: &mut Sums) -> anyhow::Result<bool> {
     let mut client = UsageClient::new(member.channel()).max_decoding_message_size(usize::MAX);
     let mut request =
         SizesRequest { grouping: Some((&flags.grouping()).into()), start: Bytes::new() };
     loop {
-        let page =
-            match kv.target.flags.within(client.sizes(member.request(request.clone()))).await? {
-                Err(status) if status.code() == Code::Unimplemented && request.start.is_empty() => {
-                    return Ok(false);
-                }
-                page => page.map_err(plain)?.into_inner(),
-            };
+        let page = match member.call(client.sizes(request.clone())).await {
+            Err(error) if error.has_code(Code::Unimplemented) && request.start.is_empty() => {
+                return Ok(false);
+            }
+            page => page?,
+        };
         page.sizes.iter().for_each(|it| sums.add(&it.group, it));
         (sums.revision, request.start) = (page.revision, page.next);
         if request.start.is_empty() {
@@ -116,35 +110,26 @@ async fn from_index(
 }
 
 /// Reads at one revision, unless that is compacted meanwhile.
-async fn from_keys(
-    kv: &Kv,
-    flags: &Groups,
-    member: &Connection,
-    sums: &mut Sums,
-) -> anyhow::Result<()> {
+async fn from_keys(flags: &Groups, member: &Connection, sums: &mut Sums) -> anyhow::Result<()> {
     let ((key, range_end), grouping) = (flags.range(), flags.grouping());
     let mut request = RangeRequest { key, range_end, limit: PAGE_KEYS_MIN, ..Default::default() };
     loop {
         let bytes_max = if request.limit > 1 { PAGE_BYTES_MAX } else { usize::MAX };
         let mut client = KvClient::new(member.channel()).max_decoding_message_size(bytes_max);
-        let page =
-            match kv.target.flags.within(client.range(member.request(request.clone()))).await? {
-                Ok(page) => page.into_inner(),
-                Err(status)
-                    if status.message() == EtcdError::Compacted.text() && request.revision > 0 =>
-                {
-                    request.revision = 0;
-                    continue;
-                }
-                Err(status)
-                    if matches!(status.code(), Code::OutOfRange | Code::ResourceExhausted)
-                        && request.limit > 1 =>
-                {
-                    request.limit = (request.limit / 16).max(1);
-                    continue;
-                }
-                Err(status) => return Err(plain(status)),
-            };
+        let page = match member.call(client.range(request.clone())).await {
+            Ok(page) => page,
+            Err(Error::Compacted) if request.revision > 0 => {
+                request.revision = 0;
+                continue;
+            }
+            Err(Error::Failed { code: Code::OutOfRange | Code::ResourceExhausted, .. })
+                if request.limit > 1 =>
+            {
+                request.limit = (request.limit / 16).max(1);
+                continue;
+            }
+            Err(error) => return Err(error.into()),
+        };
         for pair in &page.kvs {
             let size = Size {
                 keys: 1,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{Args, Subcommand, ValueEnum};
 use kijabi_server::usage::Grouping;
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::StoreFlags;
 
 #[derive(Args, Debug)]
 pub struct Kv {
@@ -104,7 +104,7 @@ fn separator(text: &str) -> Result<u8, &'static str> {
 }
 
 fn interval(text: &str) -> Result<Duration, String> {
-    let interval = Some(kijabi_store_flags::duration(text)?);
+    let interval = Some(kijabi_store_client::duration(text)?);
     interval
         .filter(|it| (100..=3_600_000).contains(&it.as_millis()))
         .ok_or_else(|| "give 100ms to 1h".to_owned())

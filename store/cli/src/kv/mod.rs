@@ -1,6 +1,5 @@
 //! `kijabi kv`: a basic subset of etcdctl.
 
-mod connect;
 mod du;
 mod flags;
 mod print;
@@ -13,16 +12,14 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use anyhow::{Context as _, anyhow, ensure};
 use kijabi_proto::etcdserverpb as pb;
-use kijabi_proto::etcdserverpb::kv_client::KvClient;
-use kijabi_store_client::Connection;
+use kijabi_store_client::{Client, Connection, Error, Failures};
 use serde_json::{Value, json};
-use tonic::transport::Channel;
 
-pub(crate) use self::connect::plain;
 pub(crate) use self::flags::Keys;
 pub use self::flags::Kv;
 use self::flags::{Command, Format, Get};
 pub(crate) use self::print::{cell, visible};
+use crate::output::plain;
 
 /// No member takes a larger request.
 const VALUE_BYTES_MAX: u64 = 128 << 20;
@@ -45,12 +42,26 @@ pub fn run(kv: &Kv) -> anyhow::Result<()> {
     done.or_else(|error| match error.downcast_ref::<io::Error>() {
         // A closed pipe is not an error.
         Some(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        _ => Err(anyhow!(print::visible(format!("{error:#}").as_bytes()))),
+        _ => Err(anyhow!(print::visible(plain(&error).as_bytes()))),
     })
 }
 
-fn client(connection: &Connection) -> KvClient<Channel> {
-    KvClient::new(connection.channel()).max_decoding_message_size(usize::MAX)
+impl Kv {
+    fn client(&self) -> Client {
+        Client::new(self.target.flags.clone())
+    }
+
+    async fn member(&self) -> anyhow::Result<Connection> {
+        let describe = |error: &Error| match error {
+            // The advice is for commands that need the role root.
+            Error::Denied { url, reason } => format!("{url}: {reason}"),
+            _ => error.to_string(),
+        };
+        let chosen = self.client().serving().await;
+        chosen.map_err(|failures| {
+            anyhow!(Failures(failures.0.iter().map(describe).collect()).to_string())
+        })
+    }
 }
 
 async fn get(kv: &Kv, flags: &Get) -> anyhow::Result<()> {
@@ -60,8 +71,8 @@ async fn get(kv: &Kv, flags: &Get) -> anyhow::Result<()> {
     let is_single = range_end.is_empty();
     let request =
         pb::RangeRequest { key, range_end, limit, revision, keys_only, ..Default::default() };
-    let member = kv.target.any().await?;
-    let found = kv.target.call(client(&member).range(member.request(request))).await?;
+    let member = kv.member().await?;
+    let found = member.call(member.kv().range(request)).await?;
     let mut records = found.kvs.iter();
     Ok(match kv.output {
         Format::Json => print::line(print::sparse(json!({
@@ -89,9 +100,9 @@ async fn put(
         ensure!(bytes > 0, "standard input is empty; to write an empty value, give ''");
     }
     let (key, value, lease) = (key.as_bytes().to_vec().into(), value.into(), lease.unwrap_or(0));
-    let member = kv.target.any().await?;
-    let request = member.request(pb::PutRequest { key, value, lease, ..Default::default() });
-    let done = kv.target.call(client(&member).put(request)).await?;
+    let member = kv.member().await?;
+    let request = pb::PutRequest { key, value, lease, ..Default::default() };
+    let done = member.call(member.kv().put(request)).await?;
     Ok(match kv.output {
         Format::Json => print::line(json!({"header": print::header(done.header)})),
         Format::Simple => print::line("OK"),
@@ -99,9 +110,9 @@ async fn put(
 }
 
 async fn delete(kv: &Kv, keys: &Keys) -> anyhow::Result<()> {
-    let ((key, range_end), member) = (keys.range(), kv.target.any().await?);
-    let request = member.request(pb::DeleteRangeRequest { key, range_end, prev_kv: false });
-    let done = kv.target.call(client(&member).delete_range(request)).await?;
+    let ((key, range_end), member) = (keys.range(), kv.member().await?);
+    let request = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
+    let done = member.call(member.kv().delete_range(request)).await?;
     let object = json!({"header": print::header(done.header), "deleted": done.deleted});
     Ok(match kv.output {
         Format::Json => print::line(print::sparse(object)),
@@ -111,12 +122,16 @@ async fn delete(kv: &Kv, keys: &Keys) -> anyhow::Result<()> {
 
 async fn status(kv: &Kv) -> anyhow::Result<()> {
     let target = &kv.target;
-    let asked = target.flags.endpoints.iter().map(|url| async move {
-        target.call(connect::status(&target.flags.connect(url).await?)).await
-    });
+    let client = &kv.client();
+    let asked = target
+        .flags
+        .endpoints
+        .iter()
+        .map(|url| async move { client.connect(url).await?.status().await });
     let (mut objects, mut problems) = (Vec::new(), Vec::new());
     for (url, answer) in target.flags.endpoints.iter().zip(futures::future::join_all(asked).await) {
-        let Ok(it) = answer.map_err(|error| problems.push(format!("{url}: {error:#}"))) else {
+        let Ok(it) = answer.map_err(|error| problems.push(format!("{url}: {}", error.reason())))
+        else {
             continue;
         };
         problems.extend(it.errors.iter().map(|error| format!("{url}: {}", error.trim())));

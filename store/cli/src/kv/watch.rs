@@ -1,17 +1,22 @@
 //! `kijabi kv watch`: after a failure it resumes with the next revision, on any member.
 
+use std::time::Duration;
+
 use anyhow::bail;
 use futures::{StreamExt as _, stream};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::watch_client::WatchClient;
 use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
-use kijabi_store_client::Connection;
+use kijabi_store_client::{Connection, Error};
 use serde_json::{Value, json};
+use tonic::Request;
 use tonic::metadata::MetadataValue;
 
-use super::connect::{RETRY, plain};
 use super::flags::{Format, Keys, Kv};
 use super::print;
+use crate::output::plain;
+
+const RETRY: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(kv: &Kv, keys: &Keys, start_revision: i64) -> anyhow::Result<()> {
     let (key, range_end) = keys.range();
@@ -23,19 +28,19 @@ pub(super) async fn run(kv: &Kv, keys: &Keys, start_revision: i64) -> anyhow::Re
         progress_notify: true,
         ..Default::default()
     };
-    let (mut connection, mut said) = (Ok(kv.target.any().await?), String::new());
+    let (mut connection, mut said) = (Ok(kv.member().await?), String::new());
     loop {
         let failure = match connection {
             Ok(connection) => follow(kv, &connection, &mut watch).await?,
             Err(error) => error,
         };
-        let failure = print::visible(failure.to_string().as_bytes());
+        let failure = print::visible(plain(&failure).as_bytes());
         if failure != said {
             eprintln!("kijabi: {failure}; resuming at revision {}", watch.start_revision);
             said = failure;
         }
         tokio::time::sleep(RETRY).await;
-        connection = kv.target.any().await;
+        connection = kv.member().await;
     }
 }
 
@@ -47,17 +52,17 @@ async fn follow(
 ) -> anyhow::Result<anyhow::Error> {
     let create =
         pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch.clone())) };
-    let mut request = connection.request(stream::iter([create]).chain(stream::pending()));
+    let mut request = Request::new(stream::iter([create]).chain(stream::pending()));
     request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
     let mut client = WatchClient::new(connection.channel()).max_decoding_message_size(usize::MAX);
-    let mut responses = match kv.target.call(client.watch(request)).await {
+    let mut responses = match connection.call(client.watch(request)).await {
         Ok(responses) => responses,
-        Err(error) => return Ok(error),
+        Err(error) => return Ok(error.into()),
     };
     while let Some(response) = responses.next().await {
         let response = match response {
             Ok(response) => response,
-            Err(status) => return Ok(plain(status)),
+            Err(status) => return Ok(Error::of(&connection.url, &status).into()),
         };
         if response.compact_revision > 0 {
             let (wanted, oldest) = (watch.start_revision, response.compact_revision);

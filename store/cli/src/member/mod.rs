@@ -11,11 +11,10 @@ use anyhow::Context as _;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use kijabi_proto::etcdserverpb as pb;
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::{Client, Connection, StoreFlags, initial_cluster};
 
-use crate::client::{Client, initial_cluster};
 use crate::host::Host;
-use crate::output::say;
+use crate::output::{plain, say};
 
 /// List, add, remove, promote, update or replace the members of a store.
 #[derive(Debug, Parser)]
@@ -89,7 +88,7 @@ pub(crate) fn main(host: &Host, arguments: &[OsString]) -> ExitCode {
     match run(host, &given) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("{name}: {error:#}");
+            eprintln!("{name}: {}", plain(&error));
             ExitCode::from(1)
         }
     }
@@ -105,12 +104,13 @@ fn run(host: &Host, given: &ArgMatches) -> anyhow::Result<()> {
         (access.endpoints, access.cacert) = (own.endpoints, own.cacert);
         (access.cert, access.key) = (own.cert, own.key);
     }
+    let store = Client::new(access);
     if let Command::Replace(replace) = command {
-        return replace::run(host, access, replace);
+        return replace::run(host, store, replace);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async move {
-        let client = Client::connect(&access).await?;
+    let done = runtime.block_on(async move {
+        let client = store.any().await?;
         match command {
             Command::List => list(&client).await,
             Command::Add { name, peer_urls, learner } => {
@@ -141,11 +141,14 @@ fn run(host: &Host, given: &ArgMatches) -> anyhow::Result<()> {
             }
             Command::Replace(_) => unreachable!("it has a runtime of its own"),
         }
-    })
+    });
+    // The lookup of another endpoint's name may still hang.
+    runtime.shutdown_background();
+    done
 }
 
-async fn list(client: &Client) -> anyhow::Result<()> {
-    for member in client.list().await? {
+async fn list(client: &Connection) -> anyhow::Result<()> {
+    for member in client.members().await? {
         let state = if member.name.is_empty() { "unstarted" } else { "started" };
         say(format_args!(
             "{:x}, {state}, {}, {}, {}, {}",

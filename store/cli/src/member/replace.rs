@@ -8,11 +8,11 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use kijabi_common::clock;
-use kijabi_proto::etcdserverpb as pb;
+use kijabi_proto::{EtcdError, etcdserverpb as pb};
 use kijabi_server::config::{self, Config, Parsed};
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::{Client, Error, initial_cluster};
+use tonic::Code;
 
-use crate::client::{Client, initial_cluster, is_alive};
 use crate::host::Host;
 use crate::output::say;
 use crate::{runtime, serve};
@@ -20,8 +20,6 @@ use crate::{runtime, serve};
 const PROMOTE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a change waits until the other members have been connected for long enough.
 const SETTLE_LIMIT: Duration = Duration::from_secs(15);
-/// The leader's error during that time.
-const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 
 #[derive(Args, Debug)]
 pub(crate) struct Replace {
@@ -58,7 +56,7 @@ impl Successor {
     }
 }
 
-pub(crate) fn run(host: &Host, access: StoreFlags, replace: Replace) -> anyhow::Result<()> {
+pub(crate) fn run(host: &Host, access: Client, replace: Replace) -> anyhow::Result<()> {
     if replace.flags.is_empty() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         return runtime.block_on(async move {
@@ -113,9 +111,9 @@ fn check_data_dir(config: &Config) -> anyhow::Result<()> {
 }
 
 /// Removes the old member and adds the new one.
-async fn exchange(access: &StoreFlags, replace: &Replace) -> anyhow::Result<Successor> {
-    let client = Client::connect(access).await?;
-    let members = client.list().await?;
+async fn exchange(access: &Client, replace: &Replace) -> anyhow::Result<Successor> {
+    let client = access.any().await?;
+    let members = client.members().await?;
     let (name, urls) = match find(&members, &replace.member) {
         Some(old) => {
             let name = if old.name.is_empty() { &replace.member } else { &old.name };
@@ -136,7 +134,7 @@ async fn exchange(access: &StoreFlags, replace: &Replace) -> anyhow::Result<Succ
     if let Some(old) = find(&members, &replace.member) {
         if !replace.force {
             ensure!(
-                !is_alive(access, old).await,
+                !access.is_alive(old).await,
                 "member {:x} ({}) answers; stop it first, or use --force",
                 old.id,
                 old.name
@@ -156,14 +154,14 @@ async fn exchange(access: &StoreFlags, replace: &Replace) -> anyhow::Result<Succ
 
 /// Retries a membership change while the leader reports an unhealthy cluster, which is common: a
 /// disk is often lost in a restart that has only just happened.
-async fn with_retries<T, F>(change: impl Fn() -> F) -> anyhow::Result<T>
+async fn with_retries<T, F>(change: impl Fn() -> F) -> Result<T, Error>
 where
-    F: Future<Output = anyhow::Result<T>>,
+    F: Future<Output = Result<T, Error>>,
 {
     let deadline = clock::now() + SETTLE_LIMIT;
     loop {
         match change().await {
-            Err(error) if error.to_string() == UNHEALTHY && clock::now() < deadline => {
+            Err(error) if error.is(EtcdError::Unhealthy) && clock::now() < deadline => {
                 tokio::time::sleep(PROMOTE_INTERVAL).await;
             }
             result => return result,
@@ -183,30 +181,24 @@ fn find<'a>(members: &'a [pb::Member], wanted: &str) -> Option<&'a pb::Member> {
 }
 
 /// Waits until the new member has caught up, and makes it a voter.
-async fn promote(access: &StoreFlags, successor: &Successor) -> anyhow::Result<()> {
+async fn promote(access: &Client, successor: &Successor) -> anyhow::Result<()> {
     let id = successor.id;
     loop {
-        let tried = match Client::connect(access).await {
-            Ok(client) => client.try_promote(id).await,
-            // The endpoint may be down briefly.
-            Err(_) => Err(tonic::Status::unavailable("no endpoint")),
-        };
-        match tried {
-            Ok(_) => {
-                say(format_args!("member {id:x} has caught up and votes"));
-                return Ok(());
+        // The endpoints may be down briefly.
+        if let Ok(client) = access.any().await {
+            match client.promote(id).await {
+                Ok(_) => {
+                    say(format_args!("member {id:x} has caught up and votes"));
+                    return Ok(());
+                }
+                Err(error) if error.is(EtcdError::MemberNotLearner) => return Ok(()),
+                Err(error) if error.is(EtcdError::LearnerNotReady) => {}
+                Err(Error::Failed {
+                    code: Code::Unavailable | Code::Cancelled | Code::DeadlineExceeded,
+                    ..
+                }) => {}
+                Err(error) => bail!("member {id:x} was not promoted: {}", error.reason()),
             }
-            Err(status) => match status.message() {
-                "etcdserver: can only promote a learner member" => return Ok(()),
-                "etcdserver: can only promote a learner member which is in sync with leader" => {}
-                _ if matches!(
-                    status.code(),
-                    tonic::Code::Unavailable
-                        | tonic::Code::Cancelled
-                        | tonic::Code::DeadlineExceeded
-                ) => {}
-                why => bail!("member {id:x} was not promoted: {why}"),
-            },
         }
         tokio::time::sleep(PROMOTE_INTERVAL).await;
     }

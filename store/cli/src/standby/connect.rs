@@ -2,18 +2,13 @@
 
 use std::time::Duration;
 
-use anyhow::{anyhow, bail, ensure};
-use futures::stream::{FuturesUnordered, StreamExt as _};
+use anyhow::anyhow;
 use kijabi_common::clock;
-use kijabi_proto::standby::standby_client::StandbyClient;
 use kijabi_proto::standby::{
     FenceRequest, PromoteRequest, Record, Role, StatusRequest, StatusResponse,
 };
-use kijabi_store_client::Connection;
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::{Client, Connection, Error, StoreFlags};
 use tonic::Code;
-
-use crate::kv::plain;
 
 const RETRY: Duration = Duration::from_millis(100);
 
@@ -24,66 +19,65 @@ pub(super) struct Leader<'a> {
     pub(super) status: StatusResponse,
 }
 
+/// Why an endpoint did not lead to the leader.
+#[derive(Debug, thiserror::Error)]
+enum Miss {
+    #[error("{0}: it has no leader, or that cannot be reached from here")]
+    Electing(String),
+    #[error("{0}: it is no standby of Kijabi: give the standby's --endpoints")]
+    NoStandby(String),
+    #[error(transparent)]
+    Member(#[from] Error),
+}
+
 impl<'a> Leader<'a> {
     /// Waits out an election, for at most `--command-timeout`.
     pub(super) async fn find(flags: &'a StoreFlags) -> anyhow::Result<Self> {
+        let client = Client::new(flags.clone());
         let begun = clock::now();
         loop {
-            let attempts = flags
-                .endpoints
-                .iter()
-                .map(|url| async move { (url, Self::through(flags, url).await) });
-            let (mut attempts, mut failures) =
-                (attempts.collect::<FuturesUnordered<_>>(), Vec::new());
-            let mut is_electing = false;
-            while let Some((url, attempt)) = attempts.next().await {
-                match attempt {
-                    Ok(Some(leader)) => return Ok(leader),
-                    Ok(None) => {
-                        is_electing = true;
-                        failures.push(format!(
-                            "{url}: it has no leader, or that cannot be reached from here"
-                        ));
-                    }
-                    Err(error) => failures.push(format!("{url}: {error:#}")),
-                }
+            let failures = match client.choose(|member| Self::through(flags, member)).await {
+                Ok(leader) => return Ok(leader),
+                Err(failures) => failures,
+            };
+            let is_electing = failures.0.iter().any(|it| matches!(it, Miss::Electing(_)));
+            if !is_electing || begun.elapsed() >= flags.call_timeout() {
+                return Err(failures.into());
             }
-            let has_time = flags.command_timeout.is_none_or(|limit| begun.elapsed() < limit);
-            ensure!(is_electing && has_time, "{}", failures.join("; "));
             tokio::time::sleep(RETRY).await;
         }
     }
 
-    /// The member at `url` if it leads, or else the one that it names.
-    async fn through(flags: &'a StoreFlags, url: &str) -> anyhow::Result<Option<Self>> {
-        let Some(member) = Self::ask(flags, url).await? else { return Ok(None) };
+    /// `member` if it leads, or else the one that it names.
+    async fn through(flags: &'a StoreFlags, member: Connection) -> Result<Self, Miss> {
+        let member = Self::ask(flags, member).await?;
         let StatusResponse { member_id, leader_id, leader_urls, .. } = &member.status;
         if member_id == leader_id {
-            return Ok(Some(member));
+            return Ok(member);
         }
-        // The password must not go over a weaker connection.
-        let is_secure = flags.tls()?.url(url).starts_with("https:");
-        for url in leader_urls.iter().filter(|it| !is_secure || it.starts_with("https:")) {
-            if let Ok(Some(named)) = Self::ask(flags, url).await
+        let asked = &member.connection.url;
+        let client = Client::new(flags.clone()).at(vec![asked.clone()]);
+        for url in leader_urls {
+            if client.may_log_in(url).await
+                && let Ok(named) = client.connect(url).await
+                && let Ok(named) = Self::ask(flags, named).await
                 && [named.status.member_id, named.status.leader_id] == [*leader_id; 2]
             {
-                return Ok(Some(named));
+                return Ok(named);
             }
         }
-        Ok(None)
+        Err(Miss::Electing(asked.clone()))
     }
 
-    /// `None` while the leader changes.
-    async fn ask(flags: &'a StoreFlags, url: &str) -> anyhow::Result<Option<Self>> {
-        let connection = flags.connect(url).await?;
-        let mut client = StandbyClient::new(connection.channel());
-        match flags.within(client.status(connection.request(StatusRequest {}))).await? {
-            Ok(status) => Ok(Some(Self { flags, connection, status: status.into_inner() })),
-            Err(status) if status.code() == Code::Unavailable => Ok(None),
-            Err(status) if status.code() == Code::Unimplemented => {
-                bail!("it is no standby of Kijabi: give the standby's --endpoints")
+    async fn ask(flags: &'a StoreFlags, connection: Connection) -> Result<Self, Miss> {
+        let status = connection.call(connection.standby().status(StatusRequest {})).await;
+        match status {
+            Ok(status) => Ok(Self { flags, connection, status }),
+            Err(error) if error.has_code(Code::Unavailable) => Err(Miss::Electing(connection.url)),
+            Err(error) if error.has_code(Code::Unimplemented) => {
+                Err(Miss::NoStandby(connection.url))
             }
-            Err(status) => Err(plain(status)),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -99,8 +93,8 @@ impl<'a> Leader<'a> {
     /// Sends a step, and repeats it with the next leader if this one gives no answer.
     pub(super) async fn step(&mut self, request: PromoteRequest) -> anyhow::Result<()> {
         loop {
-            let mut client = StandbyClient::new(self.connection.channel());
-            match client.promote(self.connection.request(request)).await {
+            // It has no deadline, because a step lasts as long as catching up does.
+            match self.connection.standby().promote(request).await {
                 Ok(status) => {
                     self.status = status.into_inner();
                     return Ok(());
@@ -111,7 +105,7 @@ impl<'a> Leader<'a> {
                         Code::FailedPrecondition | Code::PermissionDenied | Code::InvalidArgument
                     ) =>
                 {
-                    return Err(plain(status));
+                    return Err(anyhow!(Error::of(&self.connection.url, &status).reason()));
                 }
                 Err(_) => tokio::time::sleep(RETRY).await,
             }
@@ -127,8 +121,8 @@ impl<'a> Leader<'a> {
 
     /// Lifts this store's own fence.
     pub(super) async fn lift(&self) -> anyhow::Result<()> {
-        let request =
-            self.connection.request(FenceRequest { token: self.record().fence, lift: true });
-        StandbyClient::new(self.connection.channel()).fence(request).await.map(drop).map_err(plain)
+        let request = FenceRequest { token: self.record().fence, lift: true };
+        self.connection.call(self.connection.standby().fence(request)).await?;
+        Ok(())
     }
 }

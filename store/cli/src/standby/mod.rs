@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::{Args, Subcommand, ValueEnum};
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::StoreFlags;
 
 use crate::kv::visible;
 
@@ -56,7 +56,7 @@ struct Promote {
     #[arg(long)]
     abort: bool,
     /// Time after which this command stops waiting; the promotion stays as it is.
-    #[arg(long, default_value = "10m", value_parser = kijabi_store_flags::duration)]
+    #[arg(long, default_value = "10m", value_parser = kijabi_store_client::duration)]
     timeout: Duration,
 }
 

@@ -4,7 +4,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use kijabi_common::clock;
 use kijabi_proto::standby::promote_request::Step;
 use kijabi_proto::standby::{PromoteRequest, Role};
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::StoreFlags;
 use tokio::process::Command;
 
 use super::connect::Leader;

@@ -5,7 +5,7 @@ use kijabi_common::clock;
 use kijabi_proto::standby::promotion::Phase;
 use kijabi_proto::standby::{Progress, Record};
 use kijabi_standby::State;
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::StoreFlags;
 use serde_json::json;
 
 use super::Format;

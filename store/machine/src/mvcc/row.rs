@@ -5,6 +5,9 @@
 use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
 
+use kijabi_proto::mvccpb::event::EventType;
+use kijabi_proto::mvccpb::{Event, KeyValue};
+
 /// Identifies one change of one key, like etcd's `BucketKey`. Rows sort like their encoded keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Row {
@@ -53,6 +56,14 @@ impl Row {
     /// Creates a row without a size hint.
     pub fn new(main: i64, sub: u32, tombstone: bool) -> Self {
         Self { main, sub, tombstone, large: Hint::default() }
+    }
+
+    /// The row that an event came from, and its record. `sub` is its place in its revision.
+    pub fn of_event(event: &Event, sub: u32) -> (Self, KeyValue) {
+        let kv = event.kv.clone().unwrap_or_default();
+        let is_deletion = event.r#type() == EventType::Delete;
+        let row = Self::new(kv.mod_revision, sub, is_deletion);
+        (row, if is_deletion { KeyValue { key: kv.key, ..KeyValue::default() } } else { kv })
     }
 
     /// The row's key in the table: 8 bytes of revision, `_`, 8 bytes of sub revision, and `t` for

@@ -4,7 +4,6 @@
 //! A snapshot file is an etcd database followed by its SHA-256, so etcd's tools and ours can
 //! restore each other's. It never contains Raft state.
 
-mod client;
 pub(crate) mod etcd_data;
 pub(crate) mod etcd_members;
 mod export;
@@ -17,6 +16,7 @@ mod replay;
 mod replay_auth;
 mod restore;
 mod salvage;
+mod save;
 mod snapshot_file;
 mod status;
 mod stopped;
@@ -34,8 +34,6 @@ use kijabi_disk::wal::WalError;
 use kijabi_machine::exchange::ExchangeError;
 use kijabi_machine::state::StateError;
 
-pub use client::{Endpoint, EndpointHash, Saved, hash_from, hash_of_endpoint, save, save_from};
-pub(crate) use client::{UNCONFIRMED, UNCONFIRMED_WARNING};
 pub(crate) use export::{Export, WriteError, write_database};
 pub use import::{Import, Source};
 pub use inspect::keys;
@@ -43,6 +41,7 @@ pub use offline::export;
 pub(crate) use restore::{MEMBER_DIR, STAGING};
 pub use restore::{NewMember, Restored};
 pub use salvage::{Salvaged, salvage};
+pub use save::{Saved, download, save};
 pub use snapshot_file::{HashCheck, SnapshotFile};
 pub use status::{FileHash, FileStatus};
 
@@ -109,13 +108,8 @@ pub enum BackupError {
     #[error("etcd's log: {0}")]
     EtcdWal(#[from] EtcdWalError),
     /// A member was unreachable, or returned an error.
-    #[error("{endpoint}: {why}")]
-    Endpoint {
-        /// Its URL.
-        endpoint: String,
-        /// The cause.
-        why: String,
-    },
+    #[error(transparent)]
+    Member(#[from] kijabi_store_client::Error),
 }
 
 impl From<Fault> for BackupError {

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use kijabi_disk::snapshot::StateHome;
 use kijabi_disk::state::State;
 
-use super::client::{Saved, finish};
 use super::export::Database;
+use super::save::{Saved, create_partial, finish};
 use super::snapshot_file::sha256_prefix;
 use super::stopped::{Replayed, StoppedMember};
 use super::{BackupError, HashCheck, write_database};
@@ -49,22 +49,14 @@ pub fn export(data_dir: &Path, wal_dir: Option<PathBuf>, to: &Path) -> Result<Sa
 
 /// Writes a state as a snapshot file.
 pub(super) fn save(state: &State, to: &Path) -> Result<Saved, BackupError> {
-    let partial = super::client::partial_path(to);
-    let mut options = std::fs::File::options();
-    let file = options.read(true).write(true).create(true).truncate(true).open(&partial);
-    let file = file.map_err(BackupError::io(&partial))?;
-    let written = write_database(state, file, &partial).map_err(|error| BackupError::Io {
-        path: partial.clone(),
-        source: std::io::Error::other(error.to_string()),
-    });
-    let saved = written.and_then(|Database { mut file, bytes, .. }| {
-        let hash = sha256_prefix(&mut file, bytes);
-        hash.and_then(|hash| file.write_all(&hash)).map_err(BackupError::io(&partial))?;
-        // The hash was just read back from this file.
-        finish(&file, bytes, HashCheck::Skipped, &partial, to)
-    });
-    if saved.is_err() {
-        let _ = std::fs::remove_file(&partial);
-    }
-    saved
+    let partial = create_partial(to)?;
+    let path = partial.path();
+    let file = partial.as_file().try_clone().map_err(BackupError::io(path))?;
+    let written = write_database(state, file, path);
+    let written = written.map_err(|error| std::io::Error::other(error.to_string()));
+    let Database { mut file, bytes, .. } = written.map_err(BackupError::io(path))?;
+    let hash = sha256_prefix(&mut file, bytes);
+    hash.and_then(|hash| file.write_all(&hash)).map_err(BackupError::io(path))?;
+    // The hash was just read back from this file.
+    finish(partial, bytes, HashCheck::Skipped, to)
 }

@@ -37,7 +37,7 @@ pub struct SnapshotFile {
 type TryVisit<'a, E> = dyn FnMut(&[u8], &[u8]) -> Result<(), E> + 'a;
 
 pub(super) const HASH_BYTES: u64 = 32;
-const SECTOR_BYTES: u64 = 512;
+pub(super) const SECTOR_BYTES: u64 = 512;
 /// More than etcd ever had.
 const BUCKETS_MAX: usize = 64;
 /// A bucket that only etcd's own tests use.

@@ -11,12 +11,12 @@ use kijabi_machine::Outcome;
 use kijabi_proto::command::command::Request as Command;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::maintenance_server::Maintenance;
+use kijabi_proto::{SNAPSHOT_UNCONFIRMED, SNAPSHOT_UNCONFIRMED_WARNING};
 use tonic::{Request, Response, Status};
 
 use super::admission::{Learner, admit, admit_with};
 use super::snapshot::{self, Blobs};
 use super::{fill_header, unexpected_outcome};
-use crate::backup::{UNCONFIRMED, UNCONFIRMED_WARNING};
 use crate::base::error::Error;
 use crate::base::ids::MemberId;
 use crate::base::role::Need;
@@ -214,8 +214,8 @@ impl Maintenance for MaintenanceService {
         let is_current = self.store.try_read_barrier().await.is_some();
         let mut response = Response::new(snapshot::stream(&self.applier, metrics).await?);
         if !is_current {
-            tracing::warn!("{UNCONFIRMED_WARNING}");
-            response.metadata_mut().insert(UNCONFIRMED, 1.into());
+            tracing::warn!("{SNAPSHOT_UNCONFIRMED_WARNING}");
+            response.metadata_mut().insert(SNAPSHOT_UNCONFIRMED, 1.into());
         }
         Ok(response)
     }

@@ -3,9 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kijabi_proto::etcdserverpb::HashKvResponse;
 use kijabi_server::Member;
-use kijabi_server::backup::{Endpoint, HashCheck, Import, NewMember, hash_of_endpoint, save};
+use kijabi_server::backup::{self, HashCheck, Import, NewMember, Saved};
 use kijabi_server::config::TlsFiles;
+use kijabi_store_client::{Client, StoreFlags};
 
 use crate::fixture::{self, Fixture, PASSWORD, log_in};
 use crate::raw_client::RawClient;
@@ -14,26 +16,33 @@ use crate::{DENIED, NO_NAME};
 
 const LOCAL_HOSTS: &[&str] = &["127.0.0.1", "localhost"];
 
-fn endpoint(url: &str, user: Option<&str>) -> Endpoint {
-    Endpoint {
-        url: url.to_owned(),
-        cacert: None,
-        cert: None,
-        key: None,
-        user: user.map(|name| (name.to_owned(), format!("{PASSWORD}{name}"))),
-        dial_timeout: Duration::from_secs(10),
+fn endpoint(url: &str, user: Option<&str>) -> StoreFlags {
+    StoreFlags {
+        endpoints: vec![url.to_owned()],
+        user: user.map(|name| format!("{name}:{PASSWORD}{name}")),
+        command_timeout: Some(Duration::from_secs(60)),
+        ..StoreFlags::default()
     }
 }
 
-fn with_tls(url: &str, ca: PathBuf, pair: Option<&CertFiles>) -> Endpoint {
+async fn save(from: &StoreFlags, to: &Path) -> Result<Saved, String> {
+    let member = Client::new(from.clone()).any().await.map_err(|error| error.to_string())?;
+    backup::save(&member, to).await.map_err(|error| error.to_string())
+}
+
+async fn hash_of(member: &StoreFlags) -> HashKvResponse {
+    Client::new(member.clone()).any().await.unwrap().hash(0).await.unwrap()
+}
+
+fn with_tls(url: &str, ca: PathBuf, pair: Option<&CertFiles>) -> StoreFlags {
     let cert = pair.map(|pair| pair.cert.clone());
     let key = pair.map(|pair| pair.key.clone());
-    Endpoint { cacert: Some(ca), cert, key, ..endpoint(url, None) }
+    StoreFlags { cacert: Some(ca), cert, key, ..endpoint(url, None) }
 }
 
 /// The error of a failed save, which must leave no file behind.
-async fn save_error(from: &Endpoint, to: &Path) -> String {
-    let error = save(from, to).await.unwrap_err().to_string();
+async fn save_error(from: &StoreFlags, to: &Path) -> String {
+    let error = save(from, to).await.unwrap_err();
     assert!(!to.exists() && !to.with_extension("part").exists());
     error
 }
@@ -54,10 +63,8 @@ async fn only_root_saves_a_backup_and_it_includes_users_and_roles() {
         fixture::lease(&fixture.client, &root).await;
         let url = fixture.member.client_urls()[0].clone();
         let file = fixture.dir.path().join("backup");
-        let wrong_password = Endpoint {
-            user: Some(("root".into(), "wrong".into())),
-            ..endpoint(&url, Some("root"))
-        };
+        let wrong_password =
+            StoreFlags { user: Some("root:wrong".into()), ..endpoint(&url, Some("root")) };
         for (from, text) in [
             (endpoint(&url, None), NO_NAME.1),
             (endpoint(&url, Some("alice")), DENIED.1),
@@ -67,8 +74,8 @@ async fn only_root_saves_a_backup_and_it_includes_users_and_roles() {
             assert!(error.contains(text), "{error}");
         }
         let saved = save(&endpoint(&url, Some("root")), &file).await.unwrap();
-        let hash = hash_of_endpoint(&endpoint(&url, Some("root")), 0).await.unwrap();
-        assert_eq!(hash.revision, saved.status.revision);
+        let hash = hash_of(&endpoint(&url, Some("root"))).await;
+        assert_eq!(hash.hash_revision, saved.status.revision);
         fixture.member.shutdown().await;
 
         let dir = tempfile::tempdir().unwrap();
@@ -90,7 +97,7 @@ async fn only_root_saves_a_backup_and_it_includes_users_and_roles() {
         assert_eq!((error.code(), error.message()), NO_NAME);
         log_in(&client, "alice").await;
         let url = member.client_urls()[0].clone();
-        let restored = hash_of_endpoint(&endpoint(&url, Some("root")), 0).await.unwrap();
+        let restored = hash_of(&endpoint(&url, Some("root"))).await;
         assert_eq!(restored.hash, hash.hash);
         member.shutdown().await;
     }
@@ -123,12 +130,12 @@ async fn a_backup_over_tls_needs_the_right_certificates() {
     ] {
         save_error(&from, &file).await;
     }
-    let settings = save_error(&endpoint(&url, None), &file).await;
-    assert!(settings.contains("an https endpoint needs --cacert"), "{settings}");
+    let untrusted = save_error(&endpoint(&url, None), &file).await;
+    assert!(untrusted.contains("certificate"), "{untrusted}");
     let from = with_tls(&url, ca.file("ca"), Some(&trusted));
     save(&from, &file).await.unwrap();
     // Without a scheme, a CA implies TLS.
-    let bare = Endpoint { url: url.replace("https://", ""), ..from };
-    assert_eq!(hash_of_endpoint(&bare, 0).await.unwrap().revision, 1);
+    let bare = StoreFlags { endpoints: vec![url.replace("https://", "")], ..from };
+    assert_eq!(hash_of(&bare).await.hash_revision, 1);
     member.shutdown().await;
 }

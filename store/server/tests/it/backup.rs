@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use etcd_client::{Client, DeleteOptions, GetOptions, PutOptions, WatchOptions};
 use kijabi_server::backup::{
-    BackupError, Endpoint, HashCheck, Import, NewMember, Restored, Saved, SnapshotFile, export,
-    hash_of_endpoint, save,
+    BackupError, HashCheck, Import, NewMember, Restored, Saved, SnapshotFile, export, save,
 };
 use kijabi_server::{Config, Member};
+use kijabi_store_client::{Connection, StoreFlags};
 
 fn config(data_dir: &Path) -> Config {
     Config {
@@ -26,15 +26,9 @@ async fn start(data_dir: &Path) -> (Member, Client) {
     (member, client)
 }
 
-fn endpoint(member: &Member) -> Endpoint {
-    Endpoint {
-        url: member.client_urls()[0].clone(),
-        cacert: None,
-        cert: None,
-        key: None,
-        user: None,
-        dial_timeout: Duration::from_secs(10),
-    }
+async fn connect(member: &Member) -> Connection {
+    let client = kijabi_store_client::Client::new(StoreFlags::default());
+    client.connect(&member.client_urls()[0]).await.unwrap()
 }
 
 fn new_member(data_dir: &Path) -> NewMember {
@@ -79,7 +73,7 @@ async fn fill(client: &mut Client) {
 async fn saved(dir: &Path) -> (Member, Client, Saved) {
     let (member, mut client) = start(&dir.join("old")).await;
     fill(&mut client).await;
-    let saved = save(&endpoint(&member), &dir.join("backup")).await.unwrap();
+    let saved = save(&connect(&member).await, &dir.join("backup")).await.unwrap();
     (member, client, saved)
 }
 
@@ -88,7 +82,7 @@ async fn restored_member_has_all_data_and_new_ids() {
     let dir = tempfile::tempdir().unwrap();
     let (member, mut client, saved) = saved(dir.path()).await;
     let before = dump(&mut client).await;
-    let hash = hash_of_endpoint(&endpoint(&member), 0).await.unwrap();
+    let hash = connect(&member).await.hash(0).await.unwrap();
     let old = client.status().await.unwrap().header().unwrap().clone();
     assert_eq!(saved.status.revision, old.revision());
     assert_eq!(saved.status.total_key, 91);

@@ -9,13 +9,13 @@ use kijabi_proto::mvccpb::event::EventType;
 use kijabi_proto::mvccpb::{Event, KeyValue};
 use kijabi_proto::standby as pb;
 use kijabi_server::standby::Replica;
-use kijabi_source::Link;
+use kijabi_store_client::{self as source, Connection, Discontinuity, FirstEvent};
 use prost::Message as _;
 
 use crate::error::Error;
 
 fn differs(revision: i64) -> Error {
-    Error::Diverged(format!("the source was restored: its revision {revision} is not the copy's"))
+    source::Error::Restored(Discontinuity::Event(revision)).into()
 }
 
 fn own_row(replica: &Replica, key: &[u8]) -> Result<Option<bytes::Bytes>, Error> {
@@ -23,31 +23,23 @@ fn own_row(replica: &Replica, key: &[u8]) -> Result<Option<bytes::Bytes>, Error>
     row.map_err(|error| Error::Transient(error.to_string()))
 }
 
-/// Whether the copy has the first event of `revision`.
-pub(super) fn has_event(replica: &Replica, revision: i64) -> Result<bool, Error> {
-    let has = |is_deletion| own_row(replica, &Row::new(revision, 0, is_deletion).key());
-    Ok(has(false)?.is_some() || has(true)?.is_some())
-}
-
-/// Compares the first event of the revision at which a watch has resumed with the copy.
-pub(super) fn check_repeated(replica: &Replica, events: &[Event]) -> Result<(), Error> {
-    let Some(event @ Event { kv: Some(kv), .. }) = events.first() else { return Ok(()) };
-    let is_deletion = event.r#type() == EventType::Delete;
-    let own = own_row(replica, &Row::new(kv.mod_revision, 0, is_deletion).key())?;
-    let expected = if is_deletion {
-        KeyValue { key: kv.key.clone(), ..KeyValue::default() }
-    } else {
-        kv.clone()
-    };
-    let is_compacted = replica.read(Machine::compacted_revision) >= kv.mod_revision;
-    if is_compacted || own.is_some_and(|it| it == expected.encode_to_vec()) {
-        return Ok(());
+/// What the copy knows of the first event of its last revision.
+pub(super) fn first_event(replica: &Replica, revision: i64) -> Result<FirstEvent, Error> {
+    for kind in [EventType::Put, EventType::Delete] {
+        let key = Row::new(revision, 0, kind == EventType::Delete).key();
+        if let Some(own) = own_row(replica, &key)? {
+            let is_same = move |event: &Event| {
+                event.r#type() == kind && own == Row::of_event(event, 0).1.encode_to_vec()
+            };
+            return Ok(FirstEvent::Known(Box::new(is_same)));
+        }
     }
-    Err(differs(kv.mod_revision))
+    let is_compacted = replica.read(Machine::compacted_revision) >= revision;
+    Ok(if is_compacted { FirstEvent::Unknown } else { FirstEvent::Absent })
 }
 
 /// Refuses a standby that was promoted by force after the copy was made. It may have had less.
-pub(super) async fn check_unforced(replica: &Replica, link: &Link) -> Result<(), Error> {
+pub(super) async fn check_unforced(replica: &Replica, link: &Connection) -> Result<(), Error> {
     let forced = link.record().await?.map_or(0, |it| it.forced);
     if replica.record().cluster_id == 0 || forced <= replica.read(Machine::revision) {
         return Ok(());

@@ -7,7 +7,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kijabi_machine::standby::UNKNOWN_TTL_SECONDS;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{Lease, Leases};
-use kijabi_source::Link;
+use kijabi_store_client::Connection;
 
 use crate::error::Error;
 use crate::leader::Leader;
@@ -30,7 +30,7 @@ fn own(leader: &Leader) -> BTreeMap<i64, i64> {
     leader.replica.read(|machine| machine.lease_ttls().map(|it| (it.id, it.ttl)).collect())
 }
 
-pub(crate) async fn copy(leader: &Leader, link: &Link, scope: Scope) -> Result<(), Error> {
+pub(crate) async fn copy(leader: &Leader, link: &Connection, scope: Scope) -> Result<(), Error> {
     let mut own = own(leader);
     let listed = match scope {
         Scope::Unknown => {

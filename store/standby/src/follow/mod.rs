@@ -18,7 +18,7 @@ use kijabi_common::clock;
 use kijabi_machine::Machine;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{Begin, Role};
-use kijabi_source::{self as source, Link};
+use kijabi_store_client::{self as source, Connection, FirstEvent, Follower};
 
 use self::schedule::{Due, SEED_AGAIN, Schedule};
 use self::verify::compact;
@@ -46,11 +46,11 @@ type Checked = tokio::sync::SetOnce<()>;
 pub(crate) async fn run(leader: &Leader) {
     let (mut retries, mut schedule, mut seeding) =
         (RECONNECT.retries(), Schedule::default(), Due::default());
-    for url in leader.source.urls.iter().cycle() {
+    loop {
         leader.wait_for(|it| it.role() != Role::Primary && it.halted.is_empty()).await;
         let started = clock::now();
         let Err(error) = tokio::select! {
-            failure = follow(leader, url, &mut schedule, &mut seeding) => failure,
+            failure = follow(leader, &mut schedule, &mut seeding) => failure,
             record = leader.wait_for(|it| it.role() == Role::Primary || !it.halted.is_empty()) => {
                 if !record.halted.is_empty() {
                     tracing::error!(why = record.halted, "the standby has stopped, and keeps its data");
@@ -84,45 +84,63 @@ pub(crate) async fn halt_if_diverged(leader: &Leader, error: &Error) {
 
 async fn follow(
     leader: &Leader,
-    url: &str,
     schedule: &mut Schedule,
     seeding: &mut Due,
 ) -> Result<Infallible, Error> {
     // An earlier proposal may have timed out and still be applied.
     leader.replica.barrier().await?;
-    let link = &leader.source.connect(url).await?;
-    if leader.replica.record().role() == Role::Fenced {
-        follow_successor(leader, link).await?;
-    }
-    let status = link.status().await?;
-    check::version(url, &status)?;
-    leader.check_cluster(url, status.header.unwrap_or_default().cluster_id)?;
-    link.check_rights().await?;
-    let (is_new, checked) = (leader.replica.record().cluster_id == 0, &Checked::new());
+    let link = &connect(leader).await?;
+    let is_new = leader.replica.record().cluster_id == 0;
+    let checked = &Checked::new();
+    let mut seeded = None;
     if is_new {
-        seed(leader, link, seeding, checked).await?;
+        seeded = Some(seed(leader, link, seeding, checked).await?);
     }
     poll(leader, link, checked).await?;
     let is_far_behind = !is_new && leader.source_revision() - leader.revision() > ETCD_BACKLOG_MAX;
     let copying = async {
         if is_far_behind && link.record().await?.is_none() {
-            seed(leader, link, seeding, checked).await?;
+            seeded = Some(seed(leader, link, seeding, checked).await?);
         }
         loop {
-            revisions::copy(leader, link, checked).await?;
-            seed(leader, link, seeding, checked).await?;
+            revisions::copy(leader, link, seeded.take(), checked).await?;
+            seeded = Some(seed(leader, link, seeding, checked).await?);
         }
     };
     tokio::select! {
         failure = copying => failure,
         failure = keep_polling(leader, link, checked) => failure,
         failure = checked.wait().then(|()| schedule.run(leader, link)) => failure,
+        never = leader.source.keep_learning(link) => match never {},
     }
+}
+
+async fn connect(leader: &Leader) -> Result<Connection, Error> {
+    if leader.replica.record().role() != Role::Fenced {
+        return Ok(leader.source.choose(|link| check_member(leader, link)).await?);
+    }
+    // The successor's cluster id may be another one, so it is checked only afterwards.
+    let answers =
+        |link: Connection| async move { Ok::<_, Error>(link.status().await.map(|_| link)?) };
+    let link = leader.source.choose(answers).await?;
+    follow_successor(leader, &link).await?;
+    check_member(leader, link).await
+}
+
+async fn check_member(leader: &Leader, link: Connection) -> Result<Connection, Error> {
+    let status = link.status().await?;
+    check::version(&link.url, &status)?;
+    leader.check_cluster(&link.url, status.header.unwrap_or_default().cluster_id)?;
+    link.check_rights().await?;
+    if status.leader == 0 {
+        return Err(Error::Transient(format!("{} has no leader", link.url)));
+    }
+    Ok(link)
 }
 
 /// Makes a fenced store the standby of the one that took over at its fence. That one has all of its
 /// revisions, which a forced one may not.
-async fn follow_successor(leader: &Leader, link: &Link) -> Result<(), Error> {
+async fn follow_successor(leader: &Leader, link: &Connection) -> Result<(), Error> {
     let fence = leader.replica.record().fence;
     let Some(successor) = link.record().await?.filter(|it| it.promoted_by == fence) else {
         return Err(Error::Blocked(format!(
@@ -134,18 +152,27 @@ async fn follow_successor(leader: &Leader, link: &Link) -> Result<(), Error> {
     leader.propose(Change::Begin(Begin { fence, cluster_id: successor.cluster_id })).await
 }
 
-async fn seed(leader: &Leader, link: &Link, due: &mut Due, checked: &Checked) -> Result<(), Error> {
+/// Returns the revisions that follow the seed.
+async fn seed(
+    leader: &Leader,
+    link: &Connection,
+    due: &mut Due,
+    checked: &Checked,
+) -> Result<Follower, Error> {
     due.wait().await;
-    let (_copying, started) = (leader.copying.lock().await, clock::now());
+    let _copying = leader.copying.lock().await;
+    let started = clock::now();
     leader.set_seeding(true);
-    let result = seed::seed(leader, link).await;
+    let result = link.watch_during(seed::seed(leader, link)).await;
     leader.set_seeding(false);
     *due = Due::after(started.elapsed(), SEED_AGAIN);
-    result.map(|()| _ = checked.set(()))
+    let ((), watch) = result?;
+    let _ = checked.set(());
+    Ok(watch.follow(link, leader.revision()))
 }
 
 /// Reads the source's position, and repeats its compaction.
-async fn poll(leader: &Leader, link: &Link, checked: &Checked) -> Result<(), Error> {
+async fn poll(leader: &Leader, link: &Connection, checked: &Checked) -> Result<(), Error> {
     let polling = async {
         leader.observe(link).await?;
         fence::lift_late(leader, link).await?;
@@ -156,7 +183,7 @@ async fn poll(leader: &Leader, link: &Link, checked: &Checked) -> Result<(), Err
         if compacted == last
             || !checked.initialized()
                 && compacted < last
-                && !history::has_event(&leader.replica, last)?
+                && !matches!(history::first_event(&leader.replica, last)?, FirstEvent::Known(_))
         {
             let _ = checked.set(());
         }
@@ -175,14 +202,14 @@ async fn poll(leader: &Leader, link: &Link, checked: &Checked) -> Result<(), Err
 
 async fn keep_polling(
     leader: &Leader,
-    link: &Link,
+    link: &Connection,
     checked: &Checked,
 ) -> Result<Infallible, Error> {
     let mut saved = clock::now();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let polled = poll(leader, link, checked).await;
-        // Seeding may outlast the connection or the token, and its end holds up all proposals.
+        // Seeding may outlast the connection, and its end holds up all proposals.
         if leader.is_seeding() && !matches!(polled, Err(Error::Diverged(_))) {
             continue;
         }

@@ -1,12 +1,13 @@
 //! Proposes the source's revisions as they arrive.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use kijabi_machine::Machine;
 use kijabi_proto::mvccpb::event::EventType;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{self as pb, Part, Stage};
-use kijabi_source::{self as source, Batch, Link, Revisions, revision_of};
+use kijabi_store_client::{self as source, Batch, Connection, FirstEvent, Follower, revision_of};
 use prost::Message as _;
 
 use super::users::Gate;
@@ -18,65 +19,77 @@ use crate::leader::{Leader, Task};
 /// How long a watch may be silent about revisions that the source is known to have.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// Copies until the source has compacted what comes next.
-pub(super) async fn copy(leader: &Leader, link: &Link, checked: &Checked) -> Result<(), Error> {
-    let mut fragment = false;
+/// Copies until the source has compacted what comes next. `seeded` continues a new seed.
+pub(super) async fn copy(
+    leader: &Leader,
+    link: &Connection,
+    seeded: Option<Follower>,
+    checked: &Checked,
+) -> Result<(), Error> {
+    let resumed = leader.revision();
+    if leader.source_revision() <= resumed {
+        leader.report(Task::Revisions, None);
+    }
+    let copying = async {
+        let follower = match seeded {
+            Some(follower) => follower,
+            None => resume(leader, link, resumed, checked).await?,
+        };
+        propose_all(leader, link, follower, checked).await
+    };
+    match copying.await {
+        Err(Error::Source(source::Error::Compacted)) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+async fn resume(
+    leader: &Leader,
+    link: &Connection,
+    revision: i64,
+    checked: &Checked,
+) -> Result<Follower, Error> {
+    let first = history::first_event(&leader.replica, revision)?;
+    let is_comparable = matches!(first, FirstEvent::Known(_));
+    let mut follower = link.follow(revision, first);
+    if is_comparable {
+        unless_silent(leader, follower.confirm()).await?;
+        let _ = checked.set(());
+    }
+    Ok(follower)
+}
+
+/// Awaits the watch, unless it keeps back revisions that the source is known to have.
+async fn unless_silent<T>(
+    leader: &Leader,
+    watch: impl Future<Output = Result<T, source::Error>>,
+) -> Result<T, Error> {
+    let mut watch = std::pin::pin!(watch);
     loop {
-        // At the last revision, not after it. Earlier versions of etcd drop the deletions of the
-        // compacted revision, so a watch that began there would miss them (etcd#18089).
-        let resumed = leader.revision();
-        let revisions = link.revisions(resumed, fragment).await?;
-        let Err(error) = propose_all(leader, link, revisions, resumed, checked).await;
-        match error {
-            Error::Source(source::Error::Compacted) => return Ok(()),
-            Error::Source(source::Error::TooLarge) if !fragment => fragment = true,
-            Error::Source(gap @ source::Error::Gap { after, .. }) => {
-                let is_compacted = link.compacted_above(after).await?.is_some();
-                return if is_compacted { Ok(()) } else { Err(Error::Diverged(gap.to_string())) };
+        let is_behind = leader.source_revision() > leader.revision();
+        match tokio::time::timeout(SILENCE_MAX, &mut watch).await {
+            Ok(result) => return Ok(result?),
+            Err(_) if is_behind => {
+                return Err(Error::Transient("the source's watch is silent".into()));
             }
-            // A compaction since the last poll may have taken the revision's first event.
-            Error::Diverged(why) => {
-                let is_compacted = link.compacted_above(resumed - 1).await? == Some(resumed);
-                return Err(if is_compacted {
-                    Error::Transient(why)
-                } else {
-                    Error::Diverged(why)
-                });
-            }
-            error => return Err(error),
+            Err(_) => {}
         }
     }
 }
 
 async fn propose_all(
     leader: &Leader,
-    link: &Link,
-    mut revisions: Revisions,
-    resumed: i64,
+    link: &Connection,
+    mut follower: Follower,
     checked: &Checked,
-) -> Result<std::convert::Infallible, Error> {
-    let (mut parts, mut bytes, mut is_first) = (0, 0, true);
+) -> Result<Infallible, Error> {
+    let mut parts = 0;
+    let mut bytes = 0;
     let mut gate = Gate::default();
-    if leader.source_revision() <= resumed {
-        leader.report(Task::Revisions, None);
-    }
     loop {
-        let is_behind = leader.source_revision() > leader.revision();
-        let Batch { mut events, is_whole } =
-            match tokio::time::timeout(SILENCE_MAX, revisions.next()).await {
-                Ok(batch) => batch?,
-                Err(_) if is_behind => {
-                    return Err(Error::Transient("the source's watch is silent".into()));
-                }
-                Err(_) => continue,
-            };
-        let repeated = events.partition_point(|event| revision_of(event) == resumed);
-        if std::mem::take(&mut is_first) {
-            history::check_repeated(&leader.replica, &events[..repeated])?;
-            let _ = checked.set(());
-        }
-        events.drain(..repeated);
-        let Some(last) = events.last().map(revision_of) else { continue };
+        let Batch { events, is_whole } = unless_silent(leader, follower.next()).await?;
+        let _ = checked.set(());
+        let last = events.last().map(revision_of).expect("a batch has events");
         gate.pass(leader, link, last).await?;
         bytes += events.iter().map(|event| event.encoded_len() as u64).sum::<u64>();
         // Deletions are the source's way out of a full quota.

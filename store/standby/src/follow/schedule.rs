@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use kijabi_common::clock::{self, Instant};
-use kijabi_source::Link;
+use kijabi_store_client::Connection;
 
 use super::leases::{self, Scope};
 use super::{POLL_INTERVAL, users, verify};
@@ -54,7 +54,11 @@ pub(super) struct Schedule {
 
 impl Schedule {
     /// Runs the tasks as they become due. Only a divergence ends it.
-    pub(super) async fn run(&mut self, leader: &Leader, link: &Link) -> Result<Infallible, Error> {
+    pub(super) async fn run(
+        &mut self,
+        leader: &Leader,
+        link: &Connection,
+    ) -> Result<Infallible, Error> {
         let mut ticks = clock::every(POLL_INTERVAL);
         loop {
             ticks.tick().await;
@@ -68,7 +72,7 @@ impl Schedule {
         }
     }
 
-    async fn copy_leases(&mut self, leader: &Leader, link: &Link) {
+    async fn copy_leases(&mut self, leader: &Leader, link: &Connection) {
         let (started, is_due) = (clock::now(), self.leases.is_now());
         let copied =
             leases::copy(leader, link, if is_due { Scope::New } else { Scope::Unknown }).await;
@@ -79,7 +83,7 @@ impl Schedule {
         }
     }
 
-    async fn copy_users(&mut self, leader: &Leader, link: &Link) {
+    async fn copy_users(&mut self, leader: &Leader, link: &Connection) {
         if !self.users.is_now() {
             return;
         }
@@ -91,7 +95,7 @@ impl Schedule {
         leader.report(Task::Users, copied.as_ref().err());
     }
 
-    async fn verify(&mut self, leader: &Leader, link: &Link) -> Result<(), Error> {
+    async fn verify(&mut self, leader: &Leader, link: &Connection) -> Result<(), Error> {
         let is_verified = || leader.replica.record().verified.is_some();
         // A new seed is compared at once.
         if self.hashes.is_now() || (self.was_verified && !is_verified()) {

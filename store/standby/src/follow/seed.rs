@@ -1,7 +1,9 @@
 //! Seeds the copy from a snapshot, whose rows go through the Raft log. The old copy stays until the
 //! last entry replaces it.
 
+use std::fs::File;
 use std::ops::ControlFlow;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,10 +12,10 @@ use kijabi_machine::exchange::{Bucket, Taking};
 use kijabi_machine::state::StateBatch;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{self as pb, Install, Part, Position, Stage};
-use kijabi_server::backup::SnapshotFile;
+use kijabi_server::backup::{self, SnapshotFile};
 use kijabi_server::standby::Replica;
-use kijabi_source::Link;
 use kijabi_store_base::limits::{BATCH_BYTES_MAX, SNAPSHOT_DISK_RESERVE_BYTES};
+use kijabi_store_client::Connection;
 use prost::Message as _;
 use tokio::sync::mpsc;
 
@@ -36,7 +38,7 @@ pub(super) struct Download {
     _directory: tempfile::TempDir,
 }
 
-pub(super) async fn seed(leader: &Leader, link: &Link) -> Result<(), Error> {
+pub(super) async fn seed(leader: &Leader, link: &Connection) -> Result<(), Error> {
     history::check_unforced(&leader.replica, link).await?;
     let head = leader.observe(link).await?;
     let status = link.status().await?;
@@ -112,7 +114,11 @@ fn read(
 
 impl Download {
     /// Downloads a snapshot, if `spare_bytes` stay free beside it.
-    pub(super) async fn new(leader: &Leader, link: &Link, spare_bytes: u64) -> Result<Self, Error> {
+    pub(super) async fn new(
+        leader: &Leader,
+        link: &Connection,
+        spare_bytes: u64,
+    ) -> Result<Self, Error> {
         let needed = spare_bytes.saturating_add(SNAPSHOT_DISK_RESERVE_BYTES);
         let Some(bytes_max) = leader.replica.free_bytes().unwrap_or(u64::MAX).checked_sub(needed)
         else {
@@ -122,7 +128,10 @@ impl Download {
         };
         let directory =
             leader.replica.scratch().map_err(|error| Error::Transient(error.to_string()))?;
-        let file = link.snapshot(&directory.path().join("snapshot"), bytes_max).await?;
+        let path = directory.path().join("snapshot");
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
+        let file = file.map_err(|error| Error::Transient(error.to_string()))?;
+        let file = backup::download(link, &file, &path, bytes_max).await?;
         Ok(Self { file, _directory: directory })
     }
 

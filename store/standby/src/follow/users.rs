@@ -6,7 +6,7 @@ use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks;
 use kijabi_proto::standby::Part;
 use kijabi_proto::standby::command::Change;
-use kijabi_source::{self as source, Link};
+use kijabi_store_client::{self as source, Connection};
 use prost::Message as _;
 
 use super::seed::{AUTH_BUCKETS, Download};
@@ -32,7 +32,7 @@ impl Gate {
     pub(super) async fn pass(
         &mut self,
         leader: &Leader,
-        link: &Link,
+        link: &Connection,
         revision: i64,
     ) -> Result<(), Error> {
         let has_auth = || leader.replica.read(|it| it.auth().enabled());
@@ -48,8 +48,7 @@ impl Gate {
             Err(error) => return Err(error.into()),
             Ok(None) => {
                 let _copying = leader.copying.lock().await;
-                // This connection may be from before a login was possible.
-                copy(leader, &leader.source.connect(&link.url).await?).await?;
+                copy(leader, link).await?;
                 if !has_auth() {
                     return Err(Error::Transient("the source's users are not copied yet".into()));
                 }
@@ -60,7 +59,7 @@ impl Gate {
 }
 
 /// Copies them if they may have changed. Returns whether the source tells when they do.
-pub(crate) async fn copy(leader: &Leader, link: &Link) -> Result<bool, Error> {
+pub(crate) async fn copy(leader: &Leader, link: &Connection) -> Result<bool, Error> {
     if let Some(status) = link.auth_status().await? {
         return copy_if_changed(leader, link, status).await.map(|()| true);
     }
@@ -76,7 +75,7 @@ pub(crate) async fn copy(leader: &Leader, link: &Link) -> Result<bool, Error> {
 /// `status` is whether the source's auth is enabled, and its revision.
 pub(crate) async fn copy_if_changed(
     leader: &Leader,
-    link: &Link,
+    link: &Connection,
     status: (bool, u64),
 ) -> Result<(), Error> {
     if leader.replica.read(|it| (it.auth().enabled(), it.auth().revision())) == status {
@@ -85,7 +84,7 @@ pub(crate) async fn copy_if_changed(
     copy_from_snapshot(leader, link).await
 }
 
-async fn copy_from_snapshot(leader: &Leader, link: &Link) -> Result<(), Error> {
+async fn copy_from_snapshot(leader: &Leader, link: &Connection) -> Result<(), Error> {
     let download = Download::new(leader, link, 0).await?;
     let reading = tasks::blocking(move || {
         let (mut part, mut bytes) = (Part::default(), 0);

@@ -9,7 +9,7 @@ use kijabi_proto::etcdserverpb::RangeRequest;
 use kijabi_proto::standby::Verified;
 use kijabi_proto::standby::command::Change;
 use kijabi_server::standby::ReplicaError;
-use kijabi_source::{self as source, ALL, Link};
+use kijabi_store_client::{self as source, ALL, Connection};
 
 use crate::error::Error;
 use crate::leader::Leader;
@@ -45,7 +45,7 @@ pub(crate) async fn compact(leader: &Leader, revision: i64) -> Result<(), Error>
 /// that the source took to `hashing`.
 pub(crate) async fn verify(
     leader: &Leader,
-    link: &Link,
+    link: &Connection,
     hashing: &mut Duration,
 ) -> Result<bool, Error> {
     let mut difference = String::new();
@@ -67,7 +67,7 @@ pub(crate) async fn verify(
 
 async fn compare(
     leader: &Leader,
-    link: &Link,
+    link: &Connection,
     hashing: &mut Duration,
 ) -> Result<Comparison, Error> {
     let (revision, compacted) = leader.replica.read(|it| (it.revision(), it.compacted_revision()));

@@ -10,19 +10,20 @@ use kijabi_proto::TXNS_PATH;
 use kijabi_proto::command::{TxnsRequest, TxnsResponse};
 use kijabi_proto::etcdserverpb::Member;
 use kijabi_proto::standby::Promotion;
-use kijabi_source::{self as source, DIAL_TIMEOUT, Link, Source};
-use tonic::{Code, Status};
+use kijabi_store_client::{self as source, Client, Connection};
+use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
 use super::refuse;
 use super::stopped::{Port, probe};
-use crate::check::{is_before_3_6, resolve};
+use crate::check::is_before_3_6;
 use crate::error::Error;
 use crate::fence;
 use crate::leader::Leader;
+use crate::source::DIAL_TIMEOUT;
 
 /// Returns a connection to a voter, and a promotion without its token.
-pub(super) async fn find(leader: &Leader) -> Result<(Link, Promotion), Error> {
+pub(super) async fn find(leader: &Leader) -> Result<(Connection, Promotion), Error> {
     let link = connect(leader).await?;
     let is_etcd = link.record().await?.is_none();
     if is_etcd && is_kijabi(&link).await? {
@@ -62,9 +63,9 @@ pub(super) async fn find(leader: &Leader) -> Result<(Link, Promotion), Error> {
     Ok((link, promotion))
 }
 
-async fn connect(leader: &Leader) -> Result<Link, Error> {
+async fn connect(leader: &Leader) -> Result<Connection, Error> {
     let (mut failures, mut is_lost) = (Vec::new(), true);
-    for url in &leader.source.urls {
+    for url in &leader.source.urls() {
         match ask(leader, url).await {
             (Ok(link), _) => return Ok(link),
             (Err(error @ Error::Diverged(_)), _) => return Err(error),
@@ -80,7 +81,7 @@ async fn connect(leader: &Leader) -> Result<Link, Error> {
 
 /// Reads the source's position at an endpoint, and tells whether the source may be what answers
 /// there. One that turns the standby away may well serve others, or have a successor.
-pub(super) async fn ask(leader: &Leader, url: &str) -> (Result<Link, Error>, bool) {
+pub(super) async fn ask(leader: &Leader, url: &str) -> (Result<Connection, Error>, bool) {
     let started = clock::now();
     let attempt = || async {
         let link = leader.source.connect(url).await?;
@@ -96,7 +97,7 @@ pub(super) async fn ask(leader: &Leader, url: &str) -> (Result<Link, Error>, boo
     let answers = match &asked {
         // Another cluster or history.
         Err(Error::Blocked(_) | Error::Diverged(_)) => false,
-        Err(Error::Source(source::Error::Failed(..))) => {
+        Err(Error::Source(source::Error::Failed { .. })) => {
             started.elapsed() < DIAL_TIMEOUT && probe(url).await == Port::Accepts
         }
         _ => true,
@@ -106,13 +107,13 @@ pub(super) async fn ask(leader: &Leader, url: &str) -> (Result<Link, Error>, boo
 
 /// An earlier Kijabi expires leases in spite of an alarm. Its call for several transactions tells
 /// it from etcd.
-async fn is_kijabi(link: &Link) -> Result<bool, Error> {
-    let mut client = tonic::client::Grpc::new(link.connection.channel());
+async fn is_kijabi(link: &Connection) -> Result<bool, Error> {
+    let mut client = tonic::client::Grpc::new(link.channel());
     let calling = async {
         client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let (path, codec) =
             (PathAndQuery::from_static(TXNS_PATH), ProstCodec::<_, TxnsResponse>::default());
-        client.unary(link.request(TxnsRequest::default()), path, codec).await
+        client.unary(Request::new(TxnsRequest::default()), path, codec).await
     };
     match link.call(calling).await {
         Err(error) if error.has_code(Code::Unimplemented) => Ok(false),
@@ -127,14 +128,14 @@ enum Found {
 }
 
 /// Tries the member's own URLs first, because an endpoint may be a balancer, which never stops.
-async fn locate(source: &Source, member: &Member, is_etcd: bool) -> Found {
+async fn locate(source: &Client, member: &Member, is_etcd: bool) -> Found {
     let mut advertised = Vec::new();
     for url in &member.client_ur_ls {
-        if may_log_in(source, url).await {
+        if source.may_log_in(url).await {
             advertised.push(url);
         }
     }
-    for url in advertised.iter().copied().chain(&source.urls) {
+    for url in advertised.iter().copied().chain(&source.urls()) {
         if let Ok(link) = source.connect(url).await
             && let Ok(status) = link.status().await
             && status.header.is_some_and(|it| it.member_id == member.id)
@@ -149,21 +150,4 @@ async fn locate(source: &Source, member: &Member, is_etcd: bool) -> Found {
         }
     }
     advertised.first().map_or(Found::Unknown, |url| Found::Stopped((*url).clone()))
-}
-
-/// Whether a URL that the source advertises is as well protected as the endpoints, and means the
-/// same machine here as there.
-async fn may_log_in(source: &Source, url: &str) -> bool {
-    let (is_secure, is_here) = (url.starts_with("https:"), is_local(url).await);
-    for endpoint in &source.urls {
-        if (is_secure || !endpoint.starts_with("https:")) && (!is_here || is_local(endpoint).await)
-        {
-            return true;
-        }
-    }
-    false
-}
-
-async fn is_local(url: &str) -> bool {
-    url.starts_with("unix") || resolve(url).await.iter().any(|it| it.ip().is_loopback())
 }

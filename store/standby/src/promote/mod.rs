@@ -13,7 +13,7 @@ use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::promote_request::Step;
 use kijabi_proto::standby::promotion::Phase;
 use kijabi_proto::standby::{Progress, PromoteRequest, Promotion, Role, Seal};
-use kijabi_source::Link;
+use kijabi_store_client::Connection;
 use tokio::sync::MutexGuard;
 
 use self::stopped::Witnesses;
@@ -136,7 +136,7 @@ impl<'a> Promoter<'a> {
     async fn check_fence(
         &self,
         promotion: &Promotion,
-        link: &mut Option<Link>,
+        link: &mut Option<Connection>,
     ) -> Result<(), Error> {
         if link.is_none() {
             *link = fence::connect(self.leader, promotion).await;
@@ -201,7 +201,7 @@ impl<'a> Promoter<'a> {
     async fn force(&self, revision: i64) -> Result<(), Error> {
         let leader = self.leader;
         if leader.replica.record().halted.is_empty() {
-            let urls = &leader.source.urls;
+            let urls = &leader.source.urls();
             let asked = join_all(urls.iter().map(|url| members::ask(leader, url))).await;
             if let Some((url, (asked, _))) = urls.iter().zip(asked).find(|(_, it)| it.1) {
                 let how = asked.err().map(|error| format!(" ({error})")).unwrap_or_default();
@@ -273,7 +273,7 @@ async fn rehearse(leader: &Leader) -> Result<(Promotion, MutexGuard<'_, ()>), Er
     Ok((promotion, copying))
 }
 
-async fn catch_up(leader: &Leader, link: &Link) -> Result<(), Error> {
+async fn catch_up(leader: &Leader, link: &Connection) -> Result<(), Error> {
     for _ in 0..ATTEMPTS_MAX {
         let revision = leader.observe(link).await?.revision;
         let started = clock::now();
@@ -314,7 +314,7 @@ async fn seal(leader: &Leader, promotion: &Promotion) -> Result<(), Error> {
 
 /// etcd's alarm lets changes of users through, so they are copied for as long as it answers, unless
 /// it lets anybody's through.
-async fn copy_late_users(leader: &Leader, promotion: &Promotion, link: Option<&Link>) {
+async fn copy_late_users(leader: &Leader, promotion: &Promotion, link: Option<&Connection>) {
     if let Some(link) = link.filter(|_| promotion.is_etcd && !promotion.has_weak_alarm)
         && let Ok(Some(status)) = link.auth_status().await
     {

@@ -10,12 +10,10 @@ use std::time::Duration;
 use futures::future::join_all;
 use kijabi_proto::etcdserverpb::WatchCreateRequest;
 use kijabi_proto::standby::Promotion;
-use kijabi_source::{self as source, Source};
+use kijabi_store_client::{self as source, Client, resolve};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
 use tonic::Code;
-
-use crate::check::resolve;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,7 +37,7 @@ pub(super) struct Witnesses(watch::Sender<BTreeMap<(u64, String), Port>>);
 
 impl Witnesses {
     /// Watches the members of an etcd, until it is dropped.
-    pub(super) async fn run(&self, source: &Source, promotion: &Promotion) {
+    pub(super) async fn run(&self, source: &Client, promotion: &Promotion) {
         self.0.send_modify(BTreeMap::clear);
         join_all(members(promotion).map(|url| self.witness(source, promotion, url))).await;
     }
@@ -60,7 +58,7 @@ impl Witnesses {
         running(&ports.borrow())
     }
 
-    async fn witness(&self, source: &Source, promotion: &Promotion, url: &String) {
+    async fn witness(&self, source: &Client, promotion: &Promotion, url: &String) {
         let mut is_drained = promotion.stopped.contains(url);
         loop {
             let port = probe(url).await;
@@ -91,7 +89,7 @@ fn members(promotion: &Promotion) -> impl Iterator<Item = &String> {
 
 /// Opens a stream, and returns when it has ended. It needs no login, because a stream outlasts the
 /// refusal of its watcher.
-async fn hold_stream(source: &Source, url: &str) -> Result<(), source::Error> {
+async fn hold_stream(source: &Client, url: &str) -> Result<(), source::Error> {
     let link = source.dial(url).await?;
     let mut responses = link.watch(WatchCreateRequest::default()).await?;
     while let Ok(Some(_)) = responses.message().await {}

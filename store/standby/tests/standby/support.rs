@@ -12,7 +12,7 @@ use kijabi_proto::standby::{PromoteRequest, StatusRequest, StatusResponse};
 use kijabi_server::config::Options;
 use kijabi_server::{Config, Member};
 use kijabi_standby::State;
-use kijabi_store_client::{Connection, Dialer, TlsFiles};
+use kijabi_store_client::{Connection, StoreFlags};
 use kijabi_test_ports::free_url;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -162,11 +162,13 @@ impl Cluster {
     }
 
     async fn connect(&self, member: usize) -> Option<Connection> {
-        let dialer = Dialer::new(self.url(member), &TlsFiles::default(), TIMEOUT, "test").unwrap();
-        let mut connection = Connection::new(dialer.connect().await.ok()?, Some(TIMEOUT));
-        // It fails without auth.
-        let _ = connection.log_in("root", PASSWORD).await;
-        Some(connection)
+        let flags = StoreFlags {
+            user: Some(format!("root:{PASSWORD}")),
+            command_timeout: Some(TIMEOUT),
+            ..StoreFlags::default()
+        };
+        // It logs in only if the member asks for that.
+        kijabi_store_client::Client::new(flags).dial(self.url(member)).await.ok()
     }
 
     /// The leader's number and status.
@@ -175,8 +177,7 @@ impl Cluster {
             for member in (0..self.members.len()).filter(|at| self.members[*at].is_some()) {
                 let connection = self.connect(member).await?;
                 let mut client = StandbyClient::new(connection.channel());
-                let status =
-                    client.status(connection.request(StatusRequest {})).await.ok()?.into_inner();
+                let status = client.status(StatusRequest {}).await.ok()?.into_inner();
                 if status.member_id == status.leader_id {
                     return Some((member, status));
                 }
@@ -203,8 +204,7 @@ impl Cluster {
 
     pub(crate) async fn send(&self, request: PromoteRequest) -> Result<StatusResponse, String> {
         let connection = self.connect(self.leader().await.0).await.unwrap();
-        let answer =
-            StandbyClient::new(connection.channel()).promote(connection.request(request)).await;
+        let answer = StandbyClient::new(connection.channel()).promote(request).await;
         answer.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
     }
 

@@ -48,7 +48,10 @@ async fn a_different_hash_stops_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gap_stops_it() {
     let (reason, revision) = stops_at(|kv| (kv.create_revision, kv.mod_revision) = (4, 4)).await;
-    assert_eq!((&*reason, revision), ("the source's watch went from revision 2 to 4", 2));
+    assert_eq!(
+        (&*reason, revision),
+        ("the source was restored: its watch went from revision 2 to 4", 2)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -91,7 +94,7 @@ async fn stops_at_an_emptied_source(refill: usize, compact: bool) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_emptied_source_stops_it() {
     let reason = stops_at_an_emptied_source(0, false).await;
-    assert!(reason.ends_with("is at revision 1, and was at 3"), "{reason}");
+    assert!(reason.ends_with("its revision is 1, and was 3"), "{reason}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -146,7 +149,7 @@ async fn put_many(url: &str, count: usize) -> i64 {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd 3.7"]
 async fn an_etcd_that_was_restored_with_a_raised_revision_stops_it() {
-    for (refill, expected) in [(1, "is at Raft index"), (60, "raised to revision 1002")] {
+    for (refill, expected) in [(1, "its Raft index is"), (60, "raised to revision 1002")] {
         let mut etcd = Etcd::single().await;
         put(&mut client(&etcd.url).await, "saved", "v").await;
         save(&etcd.url, etcd.dir.path()).await;

@@ -4,7 +4,8 @@ use std::path::Path;
 
 use kijabi_faults::Members as _;
 use kijabi_proto::etcdserverpb as pb;
-use kijabi_server::backup::{self, Endpoint, HashCheck, Import, NewMember};
+use kijabi_server::backup::{self, HashCheck, Import, NewMember};
+use kijabi_store_client::StoreFlags;
 
 use super::session::{Attempt, ROOT, Session};
 use super::{Data, Machine, RETRY, Run};
@@ -39,16 +40,15 @@ impl Run<'_> {
     }
 
     pub(super) async fn save(&mut self) {
-        let endpoint = Endpoint {
-            url: self.cluster.endpoint(self.those(Machine::works)[0]),
-            cacert: None,
-            cert: None,
-            key: None,
-            user: self.has_users.then(|| (ROOT.into(), ROOT.into())),
-            dial_timeout: RETRY,
-        };
-        self.demand("the backup", async |_| Ok(backup::save(&endpoint, Path::new(BACKUP)).await?))
-            .await;
+        let client = kijabi_store_client::Client::new(StoreFlags {
+            endpoints: vec![self.cluster.endpoint(self.those(Machine::works)[0])],
+            user: self.has_users.then(|| format!("{ROOT}:{ROOT}")),
+            dial_timeout: Some(RETRY),
+            ..StoreFlags::default()
+        });
+        let save =
+            async |_: &Self| Ok(backup::save(&client.any().await?, Path::new(BACKUP)).await?);
+        self.demand("the backup", save).await;
         self.saved = self.ledger.clone();
     }
 

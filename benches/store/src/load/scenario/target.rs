@@ -11,7 +11,7 @@ use futures::stream::FuturesUnordered;
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_proto::etcdserverpb as pb;
-use kijabi_store_flags::StoreFlags;
+use kijabi_store_client::StoreFlags;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{anyhow, ensure};
+use anyhow::ensure;
 use futures::future::join_all;
-use kijabi_proto::etcdserverpb::MemberListRequest;
-use kijabi_proto::etcdserverpb::cluster_client::ClusterClient;
 use kijabi_proto::usage::usage_client::UsageClient;
 use kijabi_proto::usage::{ClientTraffic, Counts, GroupTraffic, TrafficRequest, TrafficResponse};
 use kijabi_server::usage::{Busiest, Sum as _};
@@ -13,8 +11,8 @@ use kijabi_store_client::Connection;
 use tonic::Code;
 
 use super::Sample;
-use crate::kv::connect::plain;
 use crate::kv::flags::{Kv, Top};
+use crate::output::plain;
 
 pub(super) struct Members<'a> {
     kv: &'a Kv,
@@ -39,7 +37,7 @@ impl<'a> Members<'a> {
     pub(super) async fn sample(&mut self) -> anyhow::Result<Option<Sample>> {
         let (kv, flags, urls) = (self.kv, self.flags, &self.kv.target.flags.endpoints);
         let asked = urls.iter().zip(&mut self.links).map(|(url, link)| async move {
-            // Its token may have expired, or its member restarted.
+            // Its member may have restarted.
             if let Some(old) = link
                 && let Ok(counted) = ask(kv, flags, old).await
             {
@@ -58,7 +56,7 @@ impl<'a> Members<'a> {
                     members = members.max(link.members);
                 }
                 (Ok(_), _) => return Ok(None),
-                (Err(error), _) => sample.notes.push(format!("{url}: {error:#}")),
+                (Err(error), _) => sample.notes.push(format!("{url}: {}", plain(&error))),
             }
         }
         ensure!(!counted.is_empty(), "{}", sample.notes.join("; "));
@@ -74,10 +72,8 @@ impl<'a> Members<'a> {
 }
 
 async fn connect(kv: &Kv, url: &str) -> anyhow::Result<Link> {
-    let connection = kv.target.flags.connect(url).await?;
-    let request = connection.request(MemberListRequest { linearizable: false });
-    let list =
-        kv.target.call(ClusterClient::new(connection.channel()).member_list(request)).await?;
+    let connection = kv.client().connect(url).await?;
+    let list = connection.member_list(false).await?;
     Ok(Link {
         connection,
         id: list.header.unwrap_or_default().member_id,
@@ -88,15 +84,14 @@ async fn connect(kv: &Kv, url: &str) -> anyhow::Result<Link> {
 async fn ask(kv: &Kv, flags: &Top, link: &Link) -> anyhow::Result<Option<TrafficResponse>> {
     let (grouping, duration_ms) =
         (Some((&flags.groups.grouping()).into()), flags.interval.as_millis() as u64);
-    let request = link.connection.request(TrafficRequest { grouping, duration_ms });
+    let request = TrafficRequest { grouping, duration_ms };
     let mut client =
         UsageClient::new(link.connection.channel()).max_decoding_message_size(usize::MAX);
     let limit =
         flags.interval.saturating_add(kv.target.flags.command_timeout.unwrap_or(flags.interval));
-    let answer = tokio::time::timeout(limit, client.traffic(request)).await;
-    match answer.map_err(|_| anyhow!("no answer within {limit:?}"))? {
-        Err(status) if status.code() == Code::Unimplemented => Ok(None),
-        answer => answer.map(|it| Some(it.into_inner())).map_err(plain),
+    match link.connection.within(limit, client.traffic(request)).await {
+        Err(error) if error.has_code(Code::Unimplemented) => Ok(None),
+        answer => Ok(Some(answer?.into_inner())),
     }
 }
 

@@ -8,11 +8,10 @@ use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
 use kijabi_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use kijabi_proto::usage::Counts;
 use kijabi_server::usage::{Busiest, Sum as _};
-use kijabi_source::Link;
-use tonic::Streaming;
+use kijabi_store_client::{Connection, Error};
+use tonic::{Request, Streaming};
 
 use super::Sample;
-use crate::kv::connect::{check_root, plain};
 use crate::kv::flags::{Kv, Top};
 
 const ROWS_MAX: usize = 16_384;
@@ -20,7 +19,7 @@ const NOTE: &str = "This store has no counters, so this is only what a watch can
     deleted, and their bytes. Clients, reads, refusals and watches are not shown.";
 
 #[derive(Default)]
-pub(super) struct Writes(Option<(Link, Streaming<WatchResponse>)>);
+pub(super) struct Writes(Option<(Connection, Streaming<WatchResponse>)>);
 
 impl Writes {
     pub(super) async fn sample(&mut self, kv: &Kv, flags: &Top) -> anyhow::Result<Sample> {
@@ -35,7 +34,7 @@ impl Writes {
             && let Ok(response) =
                 tokio::time::timeout_at(started + flags.interval, responses.message()).await
         {
-            let Some(response) = response.map_err(plain)? else {
+            let Some(response) = response.map_err(|status| Error::of(&member.url, &status))? else {
                 bail!("the member has ended the watch")
             };
             ensure!(!response.canceled, "the watch was canceled: {}", response.cancel_reason);
@@ -57,16 +56,18 @@ impl Writes {
     }
 }
 
-async fn open(kv: &Kv, flags: &Top) -> anyhow::Result<(Link, Streaming<WatchResponse>)> {
-    let (member, (key, range_end)) =
-        (check_root(kv.target.any().await?).await?, flags.groups.range());
+async fn open(kv: &Kv, flags: &Top) -> anyhow::Result<(Connection, Streaming<WatchResponse>)> {
+    let member = kv.member().await?;
+    // etcd has no call of ours that would ask for the role root.
+    member.check_rights().await?;
+    let (key, range_end) = flags.groups.range();
     let create =
         RequestUnion::CreateRequest(WatchCreateRequest { key, range_end, ..Default::default() });
-    let mut request = member.request(
+    let mut request = Request::new(
         stream::iter([WatchRequest { request_union: Some(create) }]).chain(stream::pending()),
     );
     request.metadata_mut().insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
     let mut client = WatchClient::new(member.channel()).max_decoding_message_size(usize::MAX);
-    let responses = kv.target.call(client.watch(request)).await?;
-    Ok((Link { url: "the member".to_owned(), connection: member }, responses))
+    let responses = member.call(client.watch(request)).await?;
+    Ok((member, responses))
 }

@@ -1,20 +1,21 @@
-//! etcdctl's flags and variables for endpoints, TLS, users and timeouts, and the connections that they
-//! describe. Every command that talks to a store takes them from here.
-
-mod connect;
+//! etcdctl's flags and variables for endpoints, TLS, users and timeouts. They are the one description
+//! of how to reach a store, also where a program fills them in itself.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
 use clap::builder::BoolishValueParser;
 
+use crate::dial::{TlsFiles, with_scheme};
+use crate::error::Error;
+
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
+/// As in etcdctl.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Endpoints and credentials. A command sets its own default timeouts with `mut_arg`.
 #[derive(clap::Args, Clone, Default)]
 #[group(skip)]
-#[non_exhaustive]
 pub struct StoreFlags {
     /// Client endpoints of the members, separated by commas.
     #[arg(long, global = true, env = "ETCDCTL_ENDPOINTS", value_delimiter = ',')]
@@ -22,7 +23,7 @@ pub struct StoreFlags {
     pub endpoints: Vec<String>,
     /// Not supported. An error without --endpoints, whose default would select the wrong store.
     #[arg(long, global = true, env = "ETCDCTL_DISCOVERY_SRV", hide = true)]
-    discovery_srv: Option<String>,
+    pub discovery_srv: Option<String>,
     /// CA of the members' certificates; the system's CAs if not given.
     #[arg(long, global = true, env = "ETCDCTL_CACERT")]
     pub cacert: Option<PathBuf>,
@@ -36,16 +37,16 @@ pub struct StoreFlags {
     #[arg(long, global = true, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", value_name = "BOOL")]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(value_parser = BoolishValueParser::new())]
-    insecure_skip_tls_verify: Option<bool>,
+    pub insecure_skip_tls_verify: Option<bool>,
     /// User as name or name:password.
     #[arg(long, global = true, env = "ETCDCTL_USER", hide_env_values = true)]
-    user: Option<String>,
+    pub user: Option<String>,
     /// Password of the user.
     #[arg(long, global = true, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
-    password: Option<String>,
+    pub password: Option<String>,
     /// Timeout for connecting, such as 500ms or 20s.
     #[arg(long, global = true, env = "ETCDCTL_DIAL_TIMEOUT", value_parser = duration)]
-    dial_timeout: Option<Duration>,
+    pub dial_timeout: Option<Duration>,
     /// Timeout of each request.
     #[arg(long, global = true, env = "ETCDCTL_COMMAND_TIMEOUT", value_parser = duration)]
     pub command_timeout: Option<Duration>,
@@ -53,28 +54,56 @@ pub struct StoreFlags {
 
 impl StoreFlags {
     /// The name and the password, if a user is given.
-    pub fn login(&self) -> anyhow::Result<Option<(&str, &str)>> {
+    pub fn login(&self) -> Result<Option<(&str, &str)>, Error> {
+        let refuse = |why: &str| Error::Settings(why.to_owned());
         Ok(match (self.user.as_deref(), self.password.as_deref()) {
             (None | Some(""), None | Some("")) => None,
-            (None, Some(_)) => bail!("--password needs --user"),
+            (None, Some(_)) => return Err(refuse("--password needs --user")),
             (Some(name), Some("")) if !name.contains(':') => Some((name, "")),
             (Some(user_and_password), None | Some("")) => Some(
                 user_and_password
                     .split_once(':')
-                    .context("--user needs name:password, or --password")?,
+                    .ok_or_else(|| refuse("--user needs name:password, or --password"))?,
             ),
             (Some(name), Some(password)) => Some((name, password)),
         })
     }
 
+    /// Validates the flags and returns the TLS files.
+    pub fn tls(&self) -> Result<TlsFiles, Error> {
+        let has_discovery = self.discovery_srv.as_deref().is_some_and(|it| !it.is_empty());
+        let why = if has_discovery && self.endpoints == [DEFAULT_ENDPOINT] {
+            "--discovery-srv and ETCDCTL_DISCOVERY_SRV are not supported: give --endpoints"
+        } else if self.cert.is_some() != self.key.is_some() {
+            "--cert and --key must be given together"
+        } else {
+            return Ok(TlsFiles {
+                ca_file: self.cacert.clone(),
+                identity_files: self.cert.clone().zip(self.key.clone()),
+                skips_verification: self.insecure_skip_tls_verify == Some(true),
+            });
+        };
+        Err(Error::Settings(why.to_owned()))
+    }
+
+    /// Whether a CA or a certificate is given.
+    pub fn has_tls_files(&self) -> bool {
+        self.cacert.is_some() || self.cert.is_some()
+    }
+
+    /// `endpoint` as a URL. Without a scheme it is `https` if any TLS file is given, as in etcdctl.
+    pub fn url(&self, endpoint: &str) -> String {
+        with_scheme(endpoint.trim(), self.has_tls_files())
+    }
+
+    /// The time for a call whose cost does not depend on the store's size.
+    pub fn call_timeout(&self) -> Duration {
+        self.command_timeout.unwrap_or(CALL_TIMEOUT)
+    }
+
     /// The dial timeout. Defaults to the command timeout, or else to 10 s.
     pub fn dial_timeout(&self) -> Duration {
         self.dial_timeout.or(self.command_timeout).unwrap_or(Duration::from_secs(10))
-    }
-
-    /// Whether `--insecure-skip-tls-verify` is set.
-    pub fn skips_verification(&self) -> bool {
-        self.insecure_skip_tls_verify == Some(true)
     }
 }
 

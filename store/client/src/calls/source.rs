@@ -1,0 +1,133 @@
+//! Reads what a copy of the store needs besides its revisions: its position, compactions, hashes,
+//! leases and users.
+
+use bytes::Bytes;
+use kijabi_common::clock;
+use kijabi_proto::etcdserverpb as pb;
+use kijabi_proto::etcdserverpb::auth_client::AuthClient;
+use kijabi_proto::etcdserverpb::kv_client::KvClient;
+use kijabi_proto::etcdserverpb::lease_client::LeaseClient;
+use kijabi_proto::standby;
+use kijabi_proto::standby::standby_client::StandbyClient;
+use tonic::Code;
+
+use super::{MESSAGE_BYTES_MAX, SCAN_TIMEOUT};
+use crate::connection::Connection;
+use crate::error::Error;
+use crate::position::Head;
+use crate::transport::Transport;
+
+/// As a key and as a range end: all keys.
+pub const ALL: Bytes = Bytes::from_static(&[0]);
+
+impl Connection {
+    /// Kijabi's own service.
+    pub fn standby(&self) -> StandbyClient<Transport> {
+        StandbyClient::new(self.channel()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// Afterwards this member has every write that was acknowledged before.
+    pub async fn head(&self) -> Result<Head, Error> {
+        let time_ms = clock::wall_ms();
+        let header = self.count(pb::RangeRequest::default()).await?.header.unwrap_or_default();
+        let status = self.status().await?;
+        let is_same_member = status.header.is_some_and(|it| it.member_id == header.member_id);
+        Ok(Head {
+            cluster_id: header.cluster_id,
+            revision: header.revision,
+            raft_term: header.raft_term,
+            raft_index: is_same_member.then_some(status.raft_index),
+            time_ms,
+        })
+    }
+
+    pub(crate) async fn count(
+        &self,
+        request: pb::RangeRequest,
+    ) -> Result<pb::RangeResponse, Error> {
+        self.call(self.kv().range(pb::RangeRequest { key: ALL, count_only: true, ..request })).await
+    }
+
+    /// This member's revision, if it lets a client without a token read.
+    pub async fn open_revision(&self) -> Result<Option<i64>, Error> {
+        let request = pb::RangeRequest {
+            key: ALL,
+            serializable: true,
+            count_only: true,
+            ..Default::default()
+        };
+        match self.call(KvClient::new(self.transport.anonymous()).range(request)).await {
+            Err(Error::Denied { .. }) => Ok(None),
+            response => response.map(|it| Some(it.header.unwrap_or_default().revision)),
+        }
+    }
+
+    /// Whether no key existed at `revision`.
+    pub async fn is_empty_at(&self, revision: i64) -> Result<bool, Error> {
+        let all =
+            pb::RangeRequest { range_end: ALL, revision, serializable: true, ..Default::default() };
+        Ok(self.count(all).await?.count == 0)
+    }
+
+    /// The hash up to `revision`, or to the current one for 0. `hash_revision` is always set.
+    pub async fn hash(&self, revision: i64) -> Result<pb::HashKvResponse, Error> {
+        let request = pb::HashKvRequest { revision };
+        let hash =
+            self.within(SCAN_TIMEOUT, self.maintenance().hash_kv(request)).await?.into_inner();
+        let hash_revision =
+            if revision > 0 { revision } else { hash.header.unwrap_or_default().revision };
+        Ok(pb::HashKvResponse { hash_revision, ..hash })
+    }
+
+    /// Checks for the role root without costing the store anything.
+    pub async fn check_rights(&self) -> Result<(), Error> {
+        let future = pb::HashKvRequest { revision: i64::MAX };
+        match self.call(self.maintenance().hash_kv(future)).await {
+            Err(error) if !error.has_code(Code::OutOfRange) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    fn leases(&self) -> LeaseClient<Transport> {
+        LeaseClient::new(self.channel()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// The ids of all leases.
+    pub async fn lease_ids(&self) -> Result<Vec<i64>, Error> {
+        let listed = self.call(self.leases().lease_leases(pb::LeaseLeasesRequest {})).await?;
+        Ok(listed.leases.into_iter().map(|lease| lease.id).collect())
+    }
+
+    /// The granted TTL; `None` if the lease is gone. The remaining TTL cannot tell that: it is
+    /// negative also for a lease that etcd has yet to revoke.
+    pub async fn lease_ttl(&self, id: i64) -> Result<Option<i64>, Error> {
+        let request = pb::LeaseTimeToLiveRequest { id, keys: false };
+        let lease = self.call(self.leases().lease_time_to_live(request)).await?;
+        Ok(Some(lease.granted_ttl).filter(|ttl| *ttl > 0))
+    }
+
+    /// Whether auth is enabled, and its revision; `None` from etcd 3.4.
+    pub async fn auth_status(&self) -> Result<Option<(bool, u64)>, Error> {
+        let mut client = AuthClient::new(self.channel());
+        match self.call(client.auth_status(pb::AuthStatusRequest {})).await {
+            Err(error) if error.has_code(Code::Unimplemented) => Ok(None),
+            status => status.map(|it| Some((it.enabled, it.auth_revision))),
+        }
+    }
+
+    /// Their names; `None` if there is neither a user nor a role.
+    pub async fn users_and_roles(&self) -> Result<Option<[Vec<String>; 2]>, Error> {
+        let mut client = AuthClient::new(self.channel());
+        let users = self.call(client.user_list(pb::AuthUserListRequest {})).await?.users;
+        let roles = self.call(client.role_list(pb::AuthRoleListRequest {})).await?.roles;
+        Ok(Some([users, roles]).filter(|it| !it.iter().all(Vec::is_empty)))
+    }
+
+    /// The member's record; `None` from etcd, and from a Kijabi that knows no standby.
+    pub async fn record(&self) -> Result<Option<standby::Record>, Error> {
+        match self.call(self.standby().status(standby::StatusRequest {})).await {
+            Err(error) if error.has_code(Code::Unimplemented) => Ok(None),
+            status => status.map(|it| Some(it.record.unwrap_or_default())),
+        }
+    }
+}

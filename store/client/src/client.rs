@@ -1,0 +1,254 @@
+//! Chooses the member to ask: it passes over those that hang, and learns of those that have joined.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use kijabi_common::clock;
+use kijabi_proto::EtcdError;
+use kijabi_proto::etcdserverpb as pb;
+use kijabi_proto::etcdserverpb::cluster_client::ClusterClient;
+use parking_lot::Mutex;
+use tonic::Request;
+use tonic::metadata::MetadataValue;
+
+use crate::connection::Connection;
+use crate::dial::Dialer;
+use crate::error::{Error, Failures};
+use crate::flags::StoreFlags;
+use crate::transport::Transport;
+use crate::urls;
+
+/// How long an endpoint has to itself. Asking all at once would cost each member a password check.
+const HEAD_START: Duration = Duration::from_millis(250);
+/// Between two questions to a member that has no leader.
+const ELECTION_POLL: Duration = Duration::from_millis(200);
+/// How long a member that is about to be removed has to show that it is alive.
+const ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Between two readings of the members, by a client that keeps running.
+const LEARN_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A store's endpoints and the credentials for them. Clones share what they learn.
+#[derive(Clone, Debug)]
+pub struct Client {
+    flags: StoreFlags,
+    known: Arc<Mutex<Known>>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    /// The voters' URLs that are no endpoints, and their cluster.
+    learned: Vec<String>,
+    cluster_id: u64,
+    /// A caller chooses again when a member has failed it, so that one's turn comes last.
+    chosen: Option<String>,
+}
+
+impl Client {
+    /// Connects to nothing yet.
+    pub fn new(flags: StoreFlags) -> Self {
+        Self { flags, known: Arc::default() }
+    }
+
+    /// The same credentials for other endpoints.
+    pub fn at(&self, endpoints: Vec<String>) -> Self {
+        let mut flags = self.flags.clone();
+        flags.endpoints = endpoints;
+        Self::new(flags)
+    }
+
+    /// What it was made from.
+    pub fn flags(&self) -> &StoreFlags {
+        &self.flags
+    }
+
+    /// The endpoints, each with its scheme.
+    pub fn urls(&self) -> Vec<String> {
+        self.flags.endpoints.iter().map(|endpoint| self.flags.url(endpoint)).collect()
+    }
+
+    /// Connects to one member, and logs in if the store has auth.
+    pub async fn connect(&self, endpoint: &str) -> Result<Connection, Error> {
+        let connection = self.dial(endpoint).await?;
+        connection.within(connection.timeout, connection.transport.log_in(None)).await?;
+        Ok(connection)
+    }
+
+    /// Connects to one member, and logs in only when a call needs it.
+    pub async fn dial(&self, endpoint: &str) -> Result<Connection, Error> {
+        let flags = &self.flags;
+        let user = flags.login()?;
+        let url = flags.url(endpoint);
+        let dialer = Dialer::new(&url, &flags.tls()?, flags.dial_timeout(), "kijabi");
+        let dialer = dialer.map_err(|error| Error::Settings(format!("{url}: {error}")))?;
+        let transport = Transport::new(dialer.connect().await?, user);
+        Ok(Connection { url, transport, timeout: flags.call_timeout() })
+    }
+
+    /// The only endpoint, whatever its state. Of several, a voter that has a leader.
+    pub async fn any(&self) -> Result<Connection, Failures> {
+        if let [only] = &self.flags.endpoints[..] {
+            return self.connect(only).await.map_err(|error| Failures(vec![error]));
+        }
+        self.choose(|member| async move {
+            // A learner refuses this call. A standby, whose status says that it is one, does not.
+            let list = || async {
+                let mut request = Request::new(pb::MemberListRequest::default());
+                request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+                match member.call(ClusterClient::new(member.channel()).member_list(request)).await {
+                    Err(error) if error.is(EtcdError::NoLeader) => Ok(false),
+                    listed => listed.map(|_| true),
+                }
+            };
+            until_led(&member, list).await?;
+            Ok(member)
+        })
+        .await
+    }
+
+    /// A voter of a primary that has a leader, which is what reads and writes need.
+    pub async fn serving(&self) -> Result<Connection, Failures> {
+        self.choose(|member| async move {
+            let status = || async {
+                match member.status().await {
+                    Ok(it) if it.is_learner => Err(Error::failed(&member.url, "it is a learner")),
+                    // Not every user may ask for the status.
+                    Err(Error::Denied { .. }) => Ok(true),
+                    status => status.map(|it| it.leader != 0),
+                }
+            };
+            until_led(&member, status).await?;
+            Ok(member)
+        })
+        .await
+    }
+
+    /// Returns the first result of `check`, which runs on several members at once if one is slow.
+    /// It must therefore be safe to repeat and to cancel. Members that were only learned of are
+    /// asked when all endpoints have failed.
+    pub async fn choose<T, E, F>(&self, check: impl Fn(Connection) -> F) -> Result<T, Failures<E>>
+    where
+        E: From<Error>,
+        F: Future<Output = Result<T, E>>,
+    {
+        let mut failures = Vec::new();
+        let learned = self.known.lock().learned.clone();
+        for (mut urls, is_learned) in [(self.urls(), false), (learned, true)] {
+            let chosen = self.known.lock().chosen.clone();
+            if let Some(at) = urls.iter().position(|url| Some(url) == chosen.as_ref()) {
+                urls.rotate_left(at + 1);
+            }
+            let mut waiting = urls.into_iter();
+            let mut attempts = FuturesUnordered::new();
+            loop {
+                attempts.extend(waiting.next().map(|url| self.attempt(url, is_learned, &check)));
+                let pause = if waiting.len() > 0 { HEAD_START } else { Duration::MAX };
+                match tokio::time::timeout(pause, attempts.next()).await {
+                    Ok(Some(Ok(found))) => return Ok(found),
+                    Ok(Some(Err(error))) => failures.push(error),
+                    Ok(None) => break,
+                    Err(_) => {}
+                }
+            }
+        }
+        if failures.is_empty() {
+            failures.push(Error::Settings("there is no endpoint".into()).into());
+        }
+        Err(Failures(failures))
+    }
+
+    async fn attempt<T, E, F>(
+        &self,
+        url: String,
+        is_learned: bool,
+        check: &impl Fn(Connection) -> F,
+    ) -> Result<T, E>
+    where
+        E: From<Error>,
+        F: Future<Output = Result<T, E>>,
+    {
+        let member = self.connect(&url).await?;
+        if is_learned {
+            // Another store may have got the address since.
+            let cluster_id = member.status().await?.header.unwrap_or_default().cluster_id;
+            if cluster_id != self.known.lock().cluster_id {
+                return Err(Error::failed(&url, "it is no longer a member of this store").into());
+            }
+        }
+        let found = check(member).await?;
+        self.known.lock().chosen = Some(url);
+        Ok(found)
+    }
+
+    /// Keeps reading the store's members from `member`, so that a later choice finds their
+    /// replacements too. It never returns: the caller's own calls notice a member that fails.
+    pub async fn keep_learning(&self, member: &Connection) -> std::convert::Infallible {
+        let mut ticks = clock::every(LEARN_INTERVAL);
+        let mut last = Vec::new();
+        loop {
+            ticks.tick().await;
+            if let Ok(list) = member.member_list(false).await
+                && list.members != last
+            {
+                self.learn(&member.url, &list).await;
+                last = list.members;
+            }
+        }
+    }
+
+    async fn learn(&self, endpoint: &str, list: &pb::MemberListResponse) {
+        let header = list.header.unwrap_or_default();
+        let given = self.urls();
+        let mut is_direct = false;
+        let mut learned = Vec::new();
+        for member in list.members.iter().filter(|member| !member.is_learner) {
+            for url in &member.client_ur_ls {
+                is_direct |= member.id == header.member_id && urls::is_direct(endpoint, url).await;
+                if !given.contains(url) && self.may_log_in(url).await {
+                    learned.push(url.clone());
+                }
+            }
+        }
+        let mut known = self.known.lock();
+        // A balancer does the choosing, and its operator may mean it to be the only way in.
+        known.learned = if is_direct { learned } else { Vec::new() };
+        known.cluster_id = header.cluster_id;
+    }
+
+    /// Whether the credentials may go to a URL that the store advertises.
+    pub async fn may_log_in(&self, advertised: &str) -> bool {
+        for endpoint in self.urls() {
+            if urls::is_as_safe(advertised, &endpoint).await {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Whether the member answers on one of its client URLs.
+    pub async fn is_alive(&self, member: &pb::Member) -> bool {
+        let id = member.id;
+        let own = self.at(member.client_ur_ls.clone());
+        let asked = own.choose(|at| async move {
+            let is_same = at.member_id().await? == id;
+            is_same.then_some(()).ok_or_else(|| Error::failed(&at.url, "it is another member"))
+        });
+        matches!(tokio::time::timeout(ALIVE_TIMEOUT, asked).await, Ok(Ok(())))
+    }
+}
+
+/// Waits out an election, for the time that one call may take.
+async fn until_led<F>(member: &Connection, has_leader: impl Fn() -> F) -> Result<(), Error>
+where
+    F: Future<Output = Result<bool, Error>>,
+{
+    let begun = clock::now();
+    while !has_leader().await? {
+        if begun.elapsed() >= member.timeout {
+            return Err(Error::failed(&member.url, "it has no leader"));
+        }
+        tokio::time::sleep(ELECTION_POLL).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,213 @@
+//! Follows a store's revisions without a gap, for standbys and archivers alike.
+//!
+//! Fragments are asked for only after a response was too large: etcd takes time that is quadratic in
+//! a fragment's events to cut it, which is minutes for a large deletion.
+
+mod events;
+mod watch;
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+
+use futures::FutureExt as _;
+use kijabi_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use prost::Message as _;
+use tonic::{Code, Status};
+
+use self::events::Events;
+pub use self::events::{Batch, FirstEvent, revision_of};
+pub use self::watch::Watch;
+use crate::calls::source::ALL;
+use crate::connection::Connection;
+use crate::error::{Discontinuity, Error};
+
+/// What is read while a snapshot is copied. Beyond it, the member's own buffers must do.
+const EARLY_BYTES_MAX: usize = 64 << 20;
+
+type Received = Result<Option<WatchResponse>, Status>;
+
+/// Every revision after a copy's last one, from one member.
+pub struct Follower {
+    connection: Connection,
+    /// `None` until it is opened, or opened again.
+    stream: Option<Early>,
+    has_fragments: bool,
+    events: Events,
+    /// Dealt with once the whole revisions before it have been taken.
+    interruption: Option<Interruption>,
+}
+
+/// A watch that was opened before a snapshot, so that no compaction can take what follows that.
+pub struct Early {
+    watch: Watch,
+    ahead: VecDeque<Received>,
+}
+
+enum Interruption {
+    TooLarge,
+    /// A compaction can look the same.
+    Suspect(Discontinuity),
+    Failed(Error),
+}
+
+impl Connection {
+    /// Follows from the end of `revision`, whose first event shows whether the history is the same.
+    pub fn follow(&self, revision: i64, first: FirstEvent) -> Follower {
+        Follower {
+            connection: self.clone(),
+            stream: None,
+            has_fragments: false,
+            events: Events::after(revision, first),
+            interruption: None,
+        }
+    }
+
+    /// Runs `copy`, which takes a snapshot of this member, with a watch that began before it.
+    pub async fn watch_during<T, E: From<Error>>(
+        &self,
+        copy: impl Future<Output = Result<T, E>>,
+    ) -> Result<(T, Early), E> {
+        // From the present: a watcher that has to catch up can lose the race with a compaction.
+        let mut early = Early::open(self, 0, false).await?;
+        let created = self.within(self.timeout, early.watch.message()).await?;
+        early.ahead.push_back(Ok(created));
+        let copied = tokio::select! {
+            copied = copy => copied?,
+            never = early.read_ahead() => match never {},
+        };
+        Ok((copied, early))
+    }
+}
+
+// === impl Early ===
+
+impl Early {
+    async fn open(member: &Connection, start_revision: i64, fragment: bool) -> Result<Self, Error> {
+        let all =
+            WatchCreateRequest { range_end: ALL, start_revision, fragment, ..Default::default() };
+        Ok(Self { watch: member.watch(all).await?, ahead: VecDeque::new() })
+    }
+
+    /// Follows from the end of the snapshot, which `member` took at `revision`.
+    pub fn follow(self, member: &Connection, revision: i64) -> Follower {
+        Follower { stream: Some(self), ..member.follow(revision, FirstEvent::Unknown) }
+    }
+
+    /// A member sets a watcher aside if it is not read, and a compaction then ends it.
+    async fn read_ahead(&mut self) -> Infallible {
+        let mut bytes = 0;
+        while bytes < EARLY_BYTES_MAX && matches!(self.ahead.back(), Some(Ok(Some(_)))) {
+            let received = self.watch.message().await;
+            if let Ok(Some(response)) = &received {
+                bytes += response.encoded_len() + size_of::<Received>();
+            }
+            self.ahead.push_back(received);
+        }
+        std::future::pending().await
+    }
+
+    async fn message(&mut self) -> Received {
+        match self.ahead.pop_front() {
+            Some(received) => received,
+            None => self.watch.message().await,
+        }
+    }
+}
+
+// === impl Follower ===
+
+impl Follower {
+    /// Waits for new events, and returns those that have arrived. It may be cancelled.
+    ///
+    /// After [`Error::Compacted`] the copy needs a snapshot, and after [`Error::Restored`] the store
+    /// has another history.
+    pub async fn next(&mut self) -> Result<Batch, Error> {
+        loop {
+            while self.interruption.is_none()
+                && !self.events.is_full()
+                && let Some(stream) = &mut self.stream
+                && let Some(received) = stream.message().now_or_never()
+            {
+                self.interruption = self.receive(received).err();
+            }
+            if let Some(batch) = self.events.take() {
+                return Ok(batch);
+            }
+            self.advance().await?;
+        }
+    }
+
+    /// Waits until a [`FirstEvent::Known`] has been compared. A store that has compacted that
+    /// revision may never repeat it. It may be cancelled.
+    pub async fn confirm(&mut self) -> Result<(), Error> {
+        while matches!(self.events.first, FirstEvent::Known(_))
+            || matches!(self.interruption, Some(Interruption::Suspect(Discontinuity::Event(_))))
+        {
+            self.advance().await?;
+        }
+        Ok(())
+    }
+
+    /// Opens the watch, receives one response, or deals with an interruption.
+    async fn advance(&mut self) -> Result<(), Error> {
+        if let Some(Interruption::Suspect(evidence)) = self.interruption {
+            self.judge(evidence).await?;
+        }
+        match (self.interruption.take(), &mut self.stream) {
+            (Some(Interruption::Failed(error)), _) => return Err(error),
+            (Some(Interruption::Suspect(_)), _) => self.stream = None,
+            (Some(Interruption::TooLarge), _) => {
+                self.has_fragments = true;
+                self.stream = None;
+            }
+            (None, Some(stream)) => {
+                let received = stream.message().await;
+                self.interruption = self.receive(received).err();
+            }
+            (None, None) => {
+                let revision = self.events.resume();
+                let opened = Early::open(&self.connection, revision, self.has_fragments).await?;
+                self.stream = Some(opened);
+            }
+        }
+        Ok(())
+    }
+
+    /// Succeeds if a compaction explains the evidence, and has taken nothing that the copy lacks.
+    async fn judge(&self, evidence: Discontinuity) -> Result<(), Error> {
+        let (last, is_missing) = match evidence {
+            Discontinuity::Event(revision) => (revision, false),
+            Discontinuity::Gap { after, .. } => (after, true),
+            _ => return Err(Error::Restored(evidence)),
+        };
+        match self.connection.compacted_above(last - 1).await? {
+            Some(compacted) if compacted > last => Err(Error::Compacted),
+            // It has left only some events of that revision.
+            Some(_) if !is_missing => Ok(()),
+            _ => Err(Error::Restored(evidence)),
+        }
+    }
+
+    fn receive(&mut self, received: Received) -> Result<(), Interruption> {
+        let url = &self.connection.url;
+        let error = match received {
+            Ok(Some(response)) if response.compact_revision > 0 => Error::Compacted,
+            Ok(Some(response)) if response.canceled => {
+                Error::of(url, &Status::unknown(response.cancel_reason))
+            }
+            Ok(Some(response)) => {
+                return self.events.receive(response).map_err(Interruption::Suspect);
+            }
+            Ok(None) => Error::failed(url, "the watch has ended"),
+            Err(status)
+                if status.code() == Code::OutOfRange
+                    && !self.has_fragments
+                    && !self.events.is_open() =>
+            {
+                return Err(Interruption::TooLarge);
+            }
+            Err(status) => Error::of(url, &status),
+        };
+        Err(Interruption::Failed(error))
+    }
+}

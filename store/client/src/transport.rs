@@ -1,0 +1,133 @@
+//! A gRPC channel that sends the token of a login, and logs in again when a member asks for that.
+//!
+//! A token expires, a restart ends it, and so does a change of users. Auth may also be enabled long
+//! after a connection was made.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures::future::BoxFuture;
+use http::request::Parts;
+use http::{HeaderValue, Request, Response};
+use http_body_util::{BodyExt as _, Full};
+use kijabi_proto::EtcdError;
+use kijabi_proto::etcdserverpb::AuthenticateRequest;
+use kijabi_proto::etcdserverpb::auth_client::AuthClient;
+use tokio::sync::Mutex;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::transport::Channel;
+use tower::{BoxError, ServiceExt as _};
+
+/// The requests of these calls never end, so they cannot be kept for a second attempt.
+const STREAMS: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
+/// A call that is refused like this had no effect. clientv3 logs in again after the same three.
+const LOGIN_NEEDED: [EtcdError; 3] =
+    [EtcdError::UserEmpty, EtcdError::InvalidAuthToken, EtcdError::AuthOldRevision];
+
+/// What generated clients of a [`crate::Connection`] are built on. Clones share it.
+#[derive(Clone)]
+pub struct Transport {
+    channel: Channel,
+    login: Option<Arc<Login>>,
+}
+
+struct Login {
+    credentials: AuthenticateRequest,
+    /// Locked during a login, so that many refused calls cost the member one password check.
+    token: Mutex<Option<HeaderValue>>,
+}
+
+impl Transport {
+    pub(crate) fn new(channel: Channel, user: Option<(&str, &str)>) -> Self {
+        let login = user.map(|(name, password)| {
+            let credentials = AuthenticateRequest { name: name.into(), password: password.into() };
+            Arc::new(Login { credentials, token: Mutex::default() })
+        });
+        Self { channel, login }
+    }
+
+    /// The same connection, without the login.
+    pub(crate) fn anonymous(&self) -> Self {
+        Self::new(self.channel.clone(), None)
+    }
+
+    pub(crate) async fn token(&self) -> Option<HeaderValue> {
+        self.login.as_ref()?.token.lock().await.clone()
+    }
+
+    /// Replaces the token `refused`, unless another call has done so. A store without auth gives none.
+    pub(crate) async fn log_in(&self, refused: Option<HeaderValue>) -> Result<(), Status> {
+        let Some(login) = &self.login else { return Ok(()) };
+        let mut token = login.token.lock().await;
+        if *token != refused {
+            return Ok(());
+        }
+        let mut client = AuthClient::new(self.channel.clone());
+        *token = match client.authenticate(login.credentials.clone()).await {
+            Ok(response) => {
+                let value = HeaderValue::try_from(response.into_inner().token);
+                let mut value =
+                    value.map_err(|_| Status::unknown("its token is no valid header"))?;
+                value.set_sensitive(true);
+                Some(value)
+            }
+            Err(status) if EtcdError::AuthNotEnabled.is_in(status.message()) => None,
+            Err(status) => return Err(status),
+        };
+        Ok(())
+    }
+
+    async fn send(self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
+        let (head, body) = request.into_parts();
+        let token = self.token().await;
+        if self.login.is_none() || STREAMS.contains(&head.uri.path()) {
+            return self.attempt(head, body, token).await;
+        }
+        let message = Full::new(body.collect().await?.to_bytes());
+        let response =
+            self.attempt(head.clone(), Body::new(message.clone()), token.clone()).await?;
+        // A refusal comes before any message, so its status is among the headers.
+        let is_refused = Status::from_header_map(response.headers())
+            .is_some_and(|status| LOGIN_NEEDED.iter().any(|it| it.is_in(status.message())));
+        if !is_refused {
+            return Ok(response);
+        }
+        self.log_in(token).await?;
+        let token = self.token().await;
+        self.attempt(head, Body::new(message), token).await
+    }
+
+    async fn attempt(
+        &self,
+        mut head: Parts,
+        body: Body,
+        token: Option<HeaderValue>,
+    ) -> Result<Response<Body>, BoxError> {
+        if let Some(token) = token {
+            head.headers.insert("token", token);
+        }
+        Ok(self.channel.clone().oneshot(Request::from_parts(head, body)).await?)
+    }
+}
+
+impl tower::Service<Request<Body>> for Transport {
+    type Response = Response<Body>;
+    type Error = BoxError;
+    type Future = BoxFuture<'static, Result<Response<Body>, BoxError>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        Box::pin(self.clone().send(request))
+    }
+}
+
+/// Omits the credentials.
+impl std::fmt::Debug for Transport {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Transport").finish_non_exhaustive()
+    }
+}

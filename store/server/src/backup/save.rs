@@ -1,0 +1,86 @@
+//! Saves snapshot files, from any server of the etcd API. A file has every value and password hash,
+//! so it is private from its first byte, and it gets its name only once it is complete.
+//!
+//! The stream's last blob is the SHA-256 of the others; a stream that ends without it is truncated.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use kijabi_common::tasks;
+use kijabi_store_client::{Connection, Error as ClientError};
+use tempfile::NamedTempFile;
+
+use super::snapshot_file::{HASH_BYTES, SECTOR_BYTES, hex};
+use super::{BackupError, FileStatus, HashCheck, SnapshotFile};
+
+/// A snapshot that was saved.
+#[derive(Clone, Debug, serde::Serialize)]
+pub struct Saved {
+    /// Its status.
+    #[serde(flatten)]
+    pub status: FileStatus,
+    /// SHA-256 of the database, in hexadecimal digits.
+    pub sha256: String,
+}
+
+/// Atomically saves a member's snapshot to the file `to`. It may be cancelled.
+pub async fn save(member: &Connection, to: &Path) -> Result<Saved, BackupError> {
+    let partial = create_partial(to)?;
+    let bytes = receive(member, partial.as_file(), u64::MAX).await?;
+    finish(partial, bytes, HashCheck::Required, to)
+}
+
+/// Downloads a snapshot of at most `bytes_max` into `file`, which is at `path`, and checks its hash.
+/// The file is not synced, because no restart reads it.
+pub async fn download(
+    member: &Connection,
+    file: &File,
+    path: &Path,
+    bytes_max: u64,
+) -> Result<SnapshotFile, ClientError> {
+    receive(member, file, bytes_max).await?;
+    let path = path.to_owned();
+    let opened = tasks::blocking(move || SnapshotFile::open(&path, HashCheck::Required)).await;
+    let opened = opened.map_err(|error| ClientError::failed(&member.url, error))?;
+    opened.map_err(|error| ClientError::failed(&member.url, error))
+}
+
+/// The returned length excludes the hash.
+async fn receive(member: &Connection, file: &File, bytes_max: u64) -> Result<u64, ClientError> {
+    let bytes = member.download(file, bytes_max).await?.checked_sub(HASH_BYTES);
+    let whole = bytes.filter(|bytes| bytes % SECTOR_BYTES == 0);
+    whole.ok_or_else(|| ClientError::failed(&member.url, "the snapshot ended too early"))
+}
+
+/// Creates `to` with the suffix `.part`, as etcdctl does, so that killed commands leave only one.
+pub(super) fn create_partial(to: &Path) -> Result<NamedTempFile, BackupError> {
+    let path = to.with_added_extension("part");
+    // Whoever could open a leftover, or has put a link there, would get the new content.
+    let _ = std::fs::remove_file(&path);
+    let name = path.file_name().unwrap_or_default();
+    let created = tempfile::Builder::new().prefix(name).rand_bytes(0).tempfile_in(directory_of(to));
+    created.map_err(BackupError::io(&path))
+}
+
+/// Verifies a file whose hash follows its first `bytes`, and gives it its name.
+pub(super) fn finish(
+    partial: NamedTempFile,
+    bytes: u64,
+    check: HashCheck,
+    to: &Path,
+) -> Result<Saved, BackupError> {
+    let to_error = BackupError::io;
+    let mut hash = [0; HASH_BYTES as usize];
+    partial.as_file().read_exact_at(&mut hash, bytes).map_err(to_error(partial.path()))?;
+    partial.as_file().sync_all().map_err(to_error(partial.path()))?;
+    let status = SnapshotFile::open(partial.path(), check)?.status()?;
+    partial.persist(to).map_err(|failed| to_error(to)(failed.error))?;
+    let directory = directory_of(to);
+    File::open(directory).and_then(|it| it.sync_all()).map_err(to_error(directory))?;
+    Ok(Saved { status, sha256: hex(&hash) })
+}
+
+fn directory_of(file: &Path) -> &Path {
+    file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}

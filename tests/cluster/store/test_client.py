@@ -1,0 +1,159 @@
+"""What the store's commands, standbys and archivers get from the client that they share."""
+
+# ruff: noqa: F811
+
+import json
+import os
+import signal
+import threading
+
+import pytest
+
+from harness import eventually
+from harness.lab import run
+from harness.members import ETCD, KIJABI, Member, attempt, cluster, kill, start
+from store.archives import (
+    EVERYTHING,
+    Archiver,
+    both,
+    dump,
+    encoded,
+    place,  # noqa: F401
+    put,
+    restored,
+    snapshots,
+    source,  # noqa: F401
+    spans,
+)
+
+pytestmark = pytest.mark.timeout(900)
+each_program = pytest.mark.parametrize("program", [KIJABI, ETCD], ids=["kijabi", "etcd"])
+
+
+def endpoints(*members):
+    return ",".join(it.url for it in members)
+
+
+def standby_of(servers, urls, *flags):
+    standby = Member(servers, "standby")
+    standby.start(KIJABI, f"--standby-of={urls}", *flags)
+    return standby
+
+
+def copies(standby, revision):
+    def has():
+        return int(standby.call("maintenance/status")["header"]["revision"]) >= revision
+
+    eventually(has, f"revision {revision} in the standby")
+
+
+@each_program
+def test_a_member_that_hangs_is_passed_over(servers, program, place):
+    hung, *others = members = cluster(servers, 3)
+    start(program, *members)
+    hung_id = f"{hung.put('key')['member_id']:x}"
+    hung.process.send_signal(signal.SIGSTOP)
+    servers.callback(hung.process.send_signal, signal.SIGCONT)
+    revision = others[0].put("key")["revision"]
+    # With this timeout, waiting for the first endpoint would fail the test.
+    flags = [f"--endpoints={endpoints(*members)}", "--command-timeout=1h"]
+    assert run("kijabi", "kv", "get", "key", "--keys-only", *flags) == "key\n"
+    assert len(run("kijabi", "store", "member", "list", *flags).splitlines()) == 3
+    Archiver(others[0], place, *flags).reaches(revision)
+    copies(standby_of(servers, endpoints(*members)), revision)
+    # The store refuses a removal until its other members have been connected for some seconds.
+    eventually(lambda: attempt("kijabi", "store", "member", "remove", hung_id, *flags)[0] == 0, pause=0.5)
+    assert hung_id not in run("kijabi", "store", "member", "list", *flags)
+
+
+@each_program
+def test_copies_go_on_when_the_member_that_they_were_given_is_gone(servers, program, place):
+    given, *others = members = cluster(servers, 3)
+    start(program, *members)
+    archiver = Archiver(given, place)
+    standby = standby_of(servers, given.url)
+    for _ in range(2):
+        revision = given.put("before")["revision"]
+        archiver.reaches(revision)
+        copies(standby, revision)
+    kill(given)
+    revision = others[0].put("after")["revision"]
+    archiver.reaches(revision)
+    copies(standby, revision)
+    assert len(spans(place)) == 1 and restored(servers, place) == dump(others[0])
+
+
+@each_program
+def test_copies_log_in_again_without_a_failure(servers, program, place):
+    [member] = cluster(servers, 1)
+    member.extra = ["--bcrypt-cost=4"]
+    start(program, member)
+    root = ["etcdctl", f"--endpoints={member.url}", "--user=root:pw"]
+    for words in ("user add root:pw", "user grant-role root root", "auth enable"):
+        run(*root[:2], *words.split())
+    archiver = Archiver(member, place, "--user=root:pw", "--command-timeout=1m")
+    archiver.reaches(1)
+    for revision in (2, 3):
+        # It ends the user's logins.
+        run("sh", "-c", 'echo pw | "$@"', "-", *root, "user", "passwd", "root", "--interactive=false")
+        run(*root, "put", "key", "value")
+        archiver.reaches(revision)
+    assert "token" not in archiver.log.read_text()
+
+
+@both
+def test_a_standby_follows_a_source_that_compacts_during_each_seed(servers, source):
+    for number in range(20):
+        put(source, f"large{number}", os.urandom(1_000_000))
+    is_done = threading.Event()
+
+    def compact_at_the_head():
+        while not is_done.wait(0.02):
+            source.call("kv/compaction", revision=put(source, "hot") - 1)
+
+    writer = threading.Thread(target=compact_at_the_head)
+    writer.start()
+    try:
+        standby = standby_of(servers, source.url)
+        standby.says("the standby is seeded")
+        status = ["kijabi", "kv", "put", "mark", "", f"--endpoints={source.url}", "-wjson"]
+        for _ in range(3):
+            copies(standby, json.loads(run(*status))["header"]["revision"])
+    finally:
+        is_done.set()
+        writer.join()
+    assert standby.log.read_text().count("seeding the standby") == 1
+
+
+@pytest.mark.parametrize("source", [ETCD], indirect=True)
+def test_a_large_deletion_in_etcd_reaches_the_archive(servers, source, place):
+    kill(source)
+    source.extra = ["--max-txn-ops=5000"]
+    start(ETCD, source)
+    for batch in range(0, 100_000, 5000):
+        keys = (encoded(f"/jobs/{number:012}") for number in range(batch, batch + 5000))
+        source.call("kv/txn", timeout=60, success=[{"request_put": {"key": it}} for it in keys])
+    archiver = Archiver(source, place)
+    archiver.reaches(put(source, "before"))
+    assert source.call("kv/deleterange", timeout=60, **EVERYTHING)["deleted"] == "100001"
+    archiver.reaches(put(source, "after"))
+    assert len(snapshots(place)) == 1 and restored(servers, place) == dump(source)
+
+
+def test_snapshot_files_are_private_whatever_was_there(servers, source):
+    put(source, "secret", "value")
+    saved, exported, offline, bait = (
+        servers.directory / it for it in ("saved", "exported", "offline", "bait")
+    )
+    saved.write_text("older")
+    saved.chmod(0o644)
+    bait.write_text("bait")
+    for file in (saved, offline):
+        file.with_suffix(".part").symlink_to(bait)
+    kijabi = ["sh", "-c", 'umask 0; exec kijabi "$@"', "-"]
+    run(*kijabi, "backup", "save", saved, f"--endpoints={source.url}")
+    run(*kijabi, "export", exported, f"--endpoints={source.url}")
+    kill(source)
+    run(*kijabi, "export", offline, f"--data-dir={source.directory}")
+    assert [oct(it.lstat().st_mode) for it in (saved, exported, offline)] == ["0o100600"] * 3
+    assert bait.read_text() == "bait" and not list(servers.directory.glob("*.part"))
