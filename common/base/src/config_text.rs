@@ -22,27 +22,14 @@ pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
 
 /// Converts line endings to LF, and strips the byte order mark and trailing empty YAML documents.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => utf8(rest)?,
-    };
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(bytes);
     let mut text = text.replace("\r\n", "\n").replace('\r', "\n");
+    if is_malformed {
+        let line = text.lines().take_while(|it| !it.contains(char::REPLACEMENT_CHARACTER)).count();
+        return Err(format!("line {} is not valid {}", line + 1, encoding.name()));
+    }
     text.truncate(end_of_content(&text));
     Ok(text)
-}
-
-fn utf8(bytes: &[u8]) -> Result<String, String> {
-    std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-        let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-        format!("line {line} is not valid UTF-8")
-    })
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let (pairs, odd) = bytes.as_chunks::<2>();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    text.ok().filter(|_| odd.is_empty()).ok_or_else(|| "the text is not valid UTF-16".to_owned())
 }
 
 /// The offset of the first `---` that is followed only by comments and further separators.
@@ -90,7 +77,7 @@ mod tests {
     #[test]
     fn other_encodings_and_endless_files_are_refused() {
         assert_eq!(decode(b"a: 1\n# caf\xe9\n").unwrap_err(), "line 2 is not valid UTF-8");
-        assert_eq!(decode(b"\xff\xfea").unwrap_err(), "the text is not valid UTF-16");
+        assert_eq!(decode(b"\xff\xfea").unwrap_err(), "line 1 is not valid UTF-16LE");
         assert_eq!(read("/dev/zero").unwrap_err().kind(), io::ErrorKind::FileTooLarge);
     }
 }

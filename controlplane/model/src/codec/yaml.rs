@@ -3,7 +3,6 @@
 //! So `y`, `on` and `off` are booleans, and `010` is eight. Alias expansion is bounded, because a
 //! small document could otherwise expand to terabytes.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
@@ -52,11 +51,13 @@ pub fn parse(text: &[u8]) -> Result<Document, String> {
     {
         return Ok(Document { node, duplicates: None });
     }
-    let text = unicode(text)?;
-    let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(text);
+    if is_malformed {
+        return Err(format!("yaml: the text is not valid {}", encoding.name()));
+    }
     let mut reader = Reader {
-        parser: Parser::new_from_str(text),
-        unfinished_line: unfinished_line(text),
+        parser: Parser::new_from_str(&text),
+        unfinished_line: unfinished_line(&text),
         anchors: BTreeMap::new(),
         copied: 0,
         depth: 0,
@@ -72,23 +73,6 @@ pub fn parse(text: &[u8]) -> Result<Document, String> {
     let duplicates = (!reader.duplicates.is_empty())
         .then(|| format!("yaml: unmarshal errors:\n{}", reader.duplicates.join("\n")));
     Ok(Document { node, duplicates })
-}
-
-/// The text of UTF-8, or of UTF-16 with a byte order mark.
-fn unicode(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
-    let unit: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => {
-            let text = str::from_utf8(bytes).map_err(|why| format!("yaml: {why}"))?;
-            return Ok(text.into());
-        }
-    };
-    let (pairs, []) = bytes.as_chunks::<2>() else {
-        return Err("yaml: incomplete UTF-16 character".into());
-    };
-    let chars = char::decode_utf16(pairs.iter().copied().map(unit));
-    chars.collect::<Result<String, _>>().map(Cow::Owned).map_err(|why| format!("yaml: {why}"))
 }
 
 fn unfinished_line(text: &str) -> Option<usize> {
