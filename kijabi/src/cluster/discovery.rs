@@ -4,7 +4,6 @@
 //! given, the CA's public key hash have been verified.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 
 use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
@@ -163,10 +162,7 @@ pub(crate) fn ca_cert_hash(ca_pem: &str) -> anyhow::Result<String> {
     let der = pem::certificates(ca_pem)?.swap_remove(0);
     let (_, certificate) = x509_parser::parse_x509_certificate(&der).context("in the CA")?;
     let hash = digest::digest(&digest::SHA256, certificate.public_key().raw);
-    Ok(hash.as_ref().iter().fold("sha256:".to_owned(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a String takes all");
-        text
-    }))
+    Ok(format!("sha256:{}", base16ct::lower::encode_string(hash.as_ref())))
 }
 
 fn check_hashes(ca_pem: &str, wanted: &[String]) -> anyhow::Result<()> {

@@ -1,6 +1,5 @@
 //! Extracts the binary from a release file: an archive, a Debian package or the bare executable.
 
-use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::os::unix::fs::FileExt as _;
@@ -114,9 +113,5 @@ pub(crate) fn copy(from: &mut dyn Read, to: &mut dyn Write) -> std::io::Result<(
         to.write_all(&buffer[..count])?;
         length += count as u64;
     }
-    let mut text = String::new();
-    for byte in hash.finish().as_ref() {
-        write!(text, "{byte:02x}").expect("a String takes all");
-    }
-    Ok((text, length))
+    Ok((base16ct::lower::encode_string(hash.finish().as_ref()), length))
 }

@@ -4,7 +4,6 @@
 //! afterwards, so that an untrusted one gets an HTTP 401 instead of a broken connection.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -171,10 +170,7 @@ fn identity_of(cert: &X509Certificate<'_>, der: &[u8]) -> PeerIdentity {
         return PeerIdentity::Refused;
     };
     let fingerprint =
-        Sha256::digest(der).iter().fold(String::from("X509SHA256="), |mut text, byte| {
-            write!(text, "{byte:02x}").expect("a String takes all");
-            text
-        });
+        format!("X509SHA256={}", base16ct::lower::encode_string(&Sha256::digest(der)));
     let extra = BTreeMap::from([(CREDENTIAL_ID.to_owned(), vec![fingerprint])]);
     let user = User { name, groups, extra, ..User::default() };
     PeerIdentity::Verified { user, not_after: cert.validity().not_after.timestamp() }

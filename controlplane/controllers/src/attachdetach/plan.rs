@@ -37,13 +37,8 @@ pub(super) struct Steps {
 
 /// The name of the VolumeAttachment.
 pub(super) fn name_of(handle: &str, driver: &str, node: &str) -> String {
-    use std::fmt::Write as _;
-
     let hash = Sha256::new().chain_update(handle).chain_update(driver).chain_update(node);
-    hash.finalize().iter().fold("csi-".to_owned(), |mut out, byte| {
-        let _ = write!(out, "{byte:02x}");
-        out
-    })
+    format!("csi-{}", base16ct::lower::encode_string(&hash.finalize()))
 }
 
 /// Whether a volume may be attached to one node only.

@@ -169,8 +169,7 @@ pub fn v2_document(kinds: &[Served]) -> Value {
 
 /// The hash of a document's bytes, as in its address and `ETag`.
 pub fn hash(document: &[u8]) -> String {
-    let digest = Sha512::digest(document);
-    digest.iter().map(|byte| format!("{byte:02X}")).collect::<Vec<_>>().concat()
+    base16ct::upper::encode_string(&Sha512::digest(document))
 }
 
 fn bearer_token() -> Value {

@@ -283,11 +283,7 @@ impl<R: Read> HashingReader<R> {
     }
 
     fn sum(self) -> String {
-        let hash = self.hash.finish();
-        hash.as_ref().iter().fold(String::new(), |mut text, byte| {
-            write!(text, "{byte:02x}").expect("a String takes all");
-            text
-        })
+        base16ct::lower::encode_string(self.hash.finish().as_ref())
     }
 }
 

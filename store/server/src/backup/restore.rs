@@ -21,7 +21,6 @@ use kijabi_machine::{Machine, Settings};
 
 use super::import::import_into;
 use super::origin::{LogReport, RESTORED_FILE};
-use super::snapshot_file::hex;
 use super::{BackupError, HashCheck, SnapshotFile, Source, in_place, takeover};
 use crate::base::history_id::Lineage;
 use crate::base::identity::{self, Identity};
@@ -330,7 +329,7 @@ fn fingerprint(
     hash.update(term.0.to_le_bytes());
     hash.update(bump.bump_revision.to_le_bytes());
     hash.update([u8::from(bump.mark_compacted)]);
-    Ok(hex(&hash.finalize()[..16]))
+    Ok(base16ct::lower::encode_string(&hash.finalize()[..16]))
 }
 
 /// The part of a [`fingerprint`] for the first table, from the rows that an import copies into it.

@@ -11,7 +11,7 @@ use kijabi_common::tasks;
 use kijabi_store_client::{Connection, Error as ClientError};
 use tempfile::NamedTempFile;
 
-use super::snapshot_file::{HASH_BYTES, SECTOR_BYTES, hex};
+use super::snapshot_file::{HASH_BYTES, SECTOR_BYTES};
 use super::{BackupError, FileStatus, HashCheck, SnapshotFile};
 
 /// A snapshot that was saved.
@@ -78,7 +78,7 @@ pub(super) fn finish(
     partial.persist(to).map_err(|failed| to_error(to)(failed.error))?;
     let directory = directory_of(to);
     File::open(directory).and_then(|it| it.sync_all()).map_err(to_error(directory))?;
-    Ok(Saved { status, sha256: hex(&hash) })
+    Ok(Saved { status, sha256: base16ct::lower::encode_string(&hash) })
 }
 
 fn directory_of(file: &Path) -> &Path {

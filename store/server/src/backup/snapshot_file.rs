@@ -160,7 +160,10 @@ fn check_hash(path: &Path, file: &mut File, bytes: u64) -> Result<(), BackupErro
     if found == expected {
         return Ok(());
     }
-    Err(BackupError::WrongHash { expected: hex(&expected), found: hex(&found) })
+    Err(BackupError::WrongHash {
+        expected: base16ct::lower::encode_string(&expected),
+        found: base16ct::lower::encode_string(&found),
+    })
 }
 
 /// SHA-256 of the first `bytes` of a file. Leaves the cursor there.
@@ -176,13 +179,4 @@ pub(super) fn sha256_prefix(file: &mut File, bytes: u64) -> std::io::Result<[u8;
         }
         hash.update(&buffer[..read]);
     }
-}
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }

@@ -31,11 +31,7 @@ pub(super) struct IdentityLeases {
 impl IdentityLeases {
     pub(super) fn new(hostname: &str, address: IpAddr, port: u16) -> Self {
         let digest = Sha256::digest(format!("{hostname}/{address}/{port}"));
-        let hex: String = digest.iter().take(13).fold(String::new(), |mut hex, byte| {
-            use std::fmt::Write as _;
-            write!(hex, "{byte:02x}").expect("a String takes all");
-            hex
-        });
+        let hex = base16ct::lower::encode_string(&digest[..13]);
         Self {
             name: format!("apiserver-{hex}"),
             address,
