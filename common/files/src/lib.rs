@@ -6,4 +6,4 @@ mod replace;
 
 pub use process::is_same_for;
 pub use remove::remove_tree;
-pub use replace::replace;
+pub use replace::{Partial, replace};

@@ -107,24 +107,13 @@ pub(super) fn history_beside(snapshot: &Path) -> PathBuf {
 
 /// Writes the backup atomically, readable only by its owner.
 pub(super) fn write(to: &Path, contents: &Contents, snapshot: &Path) -> anyhow::Result<()> {
-    let mut part = to.as_os_str().to_owned();
-    part.push(".part");
-    let part = PathBuf::from(part);
-    // A leftover file may have looser permissions.
-    let _ = std::fs::remove_file(&part);
-    let written = write_part(&part, contents, snapshot).and_then(|()| {
-        std::fs::rename(&part, to)?;
-        let parent = to.parent().filter(|parent| !parent.as_os_str().is_empty());
-        Ok(File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?)
-    });
-    if written.is_err() {
-        let _ = std::fs::remove_file(&part);
-    }
+    let written = write_whole(to, contents, snapshot);
     written.with_context(|| format!("cannot write {}", to.display()))
 }
 
-fn write_part(part: &Path, contents: &Contents, snapshot: &Path) -> anyhow::Result<()> {
-    let file = File::options().write(true).create_new(true).mode(0o600).open(part)?;
+fn write_whole(to: &Path, contents: &Contents, snapshot: &Path) -> anyhow::Result<()> {
+    let partial = kijabi_files::Partial::private(to)?;
+    let file = partial.file();
     let mut archive = tar::Builder::new(io::BufWriter::with_capacity(BUFFER_BYTES, file));
     let mut sums = String::new();
     let history = File::open(history_beside(snapshot)).ok();
@@ -142,8 +131,8 @@ fn write_part(part: &Path, contents: &Contents, snapshot: &Path) -> anyhow::Resu
     }
     let all = std::mem::take(&mut sums);
     add(&mut archive, &mut sums, SUMS, all.len() as u64, all.as_bytes())?;
-    let file = archive.into_inner()?.into_inner().map_err(io::IntoInnerError::into_error)?;
-    Ok(file.sync_all()?)
+    archive.into_inner()?.into_inner().map_err(io::IntoInnerError::into_error)?;
+    Ok(partial.persist()?)
 }
 
 fn add(

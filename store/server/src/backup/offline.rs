@@ -9,9 +9,10 @@ use std::sync::Arc;
 
 use kijabi_disk::snapshot::StateHome;
 use kijabi_disk::state::State;
+use kijabi_files::Partial;
 
 use super::export::Database;
-use super::save::{Saved, create_partial, finish};
+use super::save::{Saved, finish};
 use super::snapshot_file::sha256_prefix;
 use super::stopped::{Replayed, StoppedMember};
 use super::{BackupError, HashCheck, write_database};
@@ -49,9 +50,9 @@ pub fn export(data_dir: &Path, wal_dir: Option<PathBuf>, to: &Path) -> Result<Sa
 
 /// Writes a state as a snapshot file.
 pub(super) fn save(state: &State, to: &Path) -> Result<Saved, BackupError> {
-    let partial = create_partial(to)?;
+    let partial = Partial::private(to).map_err(BackupError::io(to))?;
     let path = partial.path();
-    let file = partial.as_file().try_clone().map_err(BackupError::io(path))?;
+    let file = partial.file().try_clone().map_err(BackupError::io(path))?;
     let written = write_database(state, file, path);
     let written = written.map_err(|error| std::io::Error::other(error.to_string()));
     let Database { mut file, bytes, .. } = written.map_err(BackupError::io(path))?;

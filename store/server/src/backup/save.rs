@@ -8,8 +8,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use kijabi_common::tasks;
+use kijabi_files::Partial;
 use kijabi_store_client::{Connection, Error as ClientError};
-use tempfile::NamedTempFile;
 
 use super::snapshot_file::{HASH_BYTES, SECTOR_BYTES};
 use super::{BackupError, FileStatus, HashCheck, SnapshotFile};
@@ -26,8 +26,8 @@ pub struct Saved {
 
 /// Atomically saves a member's snapshot to the file `to`. It may be cancelled.
 pub async fn save(member: &Connection, to: &Path) -> Result<Saved, BackupError> {
-    let partial = create_partial(to)?;
-    let bytes = receive(member, partial.as_file(), u64::MAX).await?;
+    let partial = Partial::private(to).map_err(BackupError::io(to))?;
+    let bytes = receive(member, partial.file(), u64::MAX).await?;
     finish(partial, bytes, HashCheck::Required, to)
 }
 
@@ -53,34 +53,17 @@ async fn receive(member: &Connection, file: &File, bytes_max: u64) -> Result<u64
     whole.ok_or_else(|| ClientError::failed(&member.url, "the snapshot ended too early"))
 }
 
-/// Creates `to` with the suffix `.part`, as etcdctl does, so that killed commands leave only one.
-pub(super) fn create_partial(to: &Path) -> Result<NamedTempFile, BackupError> {
-    let path = to.with_added_extension("part");
-    // Whoever could open a leftover, or has put a link there, would get the new content.
-    let _ = std::fs::remove_file(&path);
-    let name = path.file_name().unwrap_or_default();
-    let created = tempfile::Builder::new().prefix(name).rand_bytes(0).tempfile_in(directory_of(to));
-    created.map_err(BackupError::io(&path))
-}
-
 /// Verifies a file whose hash follows its first `bytes`, and gives it its name.
 pub(super) fn finish(
-    partial: NamedTempFile,
+    partial: Partial,
     bytes: u64,
     check: HashCheck,
     to: &Path,
 ) -> Result<Saved, BackupError> {
     let to_error = BackupError::io;
     let mut hash = [0; HASH_BYTES as usize];
-    partial.as_file().read_exact_at(&mut hash, bytes).map_err(to_error(partial.path()))?;
-    partial.as_file().sync_all().map_err(to_error(partial.path()))?;
+    partial.file().read_exact_at(&mut hash, bytes).map_err(to_error(partial.path()))?;
     let status = SnapshotFile::open(partial.path(), check)?.status()?;
-    partial.persist(to).map_err(|failed| to_error(to)(failed.error))?;
-    let directory = directory_of(to);
-    File::open(directory).and_then(|it| it.sync_all()).map_err(to_error(directory))?;
+    partial.persist().map_err(to_error(to))?;
     Ok(Saved { status, sha256: base16ct::lower::encode_string(&hash) })
-}
-
-fn directory_of(file: &Path) -> &Path {
-    file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
