@@ -12,6 +12,7 @@ pub mod metrics;
 #[cfg(feature = "runtime")]
 pub mod panics;
 pub mod rng;
+pub mod size;
 pub mod spelling;
 #[cfg(feature = "runtime")]
 pub mod supervisor;

@@ -8,13 +8,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kijabi_archive::{Deletion, Restored, Span, time};
 use kijabi_bucket::{Folder, Location, SCHEME};
+use kijabi_common::size::size;
 use kijabi_server::backup::{HashCheck, SnapshotFile};
 use serde_json::{Value, json};
 
 use super::flags::{self, Format};
 use super::print;
 use crate::kv::cell;
-use crate::output::{say, size};
+use crate::output::say;
 use crate::runtime;
 
 /// For what comes from a bucket. `/tmp` may be in memory.

@@ -4,10 +4,10 @@ use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::Context as _;
+use kijabi_common::size::size;
 use kijabi_server::backup::{FileStatus, Restored};
 
 use super::flags::Format;
-use crate::output::size;
 
 /// The hash of the key space of a member or a file.
 #[derive(Clone, Copy, Debug)]

@@ -1,6 +1,7 @@
 //! `kijabi kv du`: keys and bytes by prefix, from Kijabi's index, or else by reading all keys.
 
 use bytes::Bytes;
+use kijabi_common::size::size;
 use kijabi_proto::etcdserverpb::RangeRequest;
 use kijabi_proto::etcdserverpb::kv_client::KvClient;
 use kijabi_proto::usage::usage_client::UsageClient;
@@ -13,7 +14,6 @@ use tonic::Code;
 
 use super::flags::{Format, Groups, Kv};
 use super::print;
-use crate::output::size;
 
 const ROWS_MAX: usize = 100_000;
 /// A page of etcd's keys begins small, and grows while it stays below the target.

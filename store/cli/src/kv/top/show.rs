@@ -3,13 +3,13 @@
 use std::io::{self, IsTerminal as _, Write as _};
 
 use kijabi_common::clock;
+use kijabi_common::size::size;
 use kijabi_proto::usage::{ClientTraffic, Counts};
 use serde_json::{Value, json};
 
 use super::Sample;
 use crate::kv::flags::{Format, Top};
 use crate::kv::print::{self, cell};
-use crate::output::size;
 
 const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J";
 

@@ -9,7 +9,6 @@ mod output;
 mod repeats;
 mod rotate;
 mod sample;
-mod units;
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kijabi_common::size::size;
+use kijabi_duration::format as time;
 use serde_json::json;
 
 use crate::base::ids::{LogIndex, Term};
 use crate::config::AutoCompaction;
 use crate::telemetry::logging::format::DYNAMIC_FIELDS;
-use crate::telemetry::logging::units::{size, time};
 
 /// Applying an entry was slow.
 pub(crate) fn slow_apply(index: LogIndex, took: Duration, expected: Duration) {

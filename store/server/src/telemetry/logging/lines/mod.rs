@@ -7,11 +7,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kijabi_duration::format as time;
 use kijabi_proto::command::MemberAttributes;
 use serde_json::json;
 
 use super::format::{DYNAMIC_FIELDS, FATAL};
-use super::units::time;
 use crate::base::ids::{MemberId, Term};
 use crate::config::{AutoCompaction, Config, ETCD_VERSION};
 
