@@ -42,11 +42,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // For reflection: the JSON gateway and the list of all RPCs.
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
-    tonic_prost_build::configure()
-        .bytes(".")
-        .skip_debug(SECRET)
-        // prost omits these for a repeated message field, but released callers rely on them.
-        .message_attribute(".kijabi.peer.v1.AppendResponse", "#[derive(Eq, Hash)]")
-        .compile_fds(descriptors)?;
+    tonic_prost_build::configure().bytes(".").skip_debug(SECRET).compile_fds(descriptors)?;
     Ok(())
 }

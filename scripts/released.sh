@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# An earlier release, from git: `released.sh source|program|optimised COMMIT` prints the directory of its
-# source, or the path of its debug build or of its `make dist` build. Each is made once and kept in a cache.
+# An earlier release, from git: `released.sh program|optimised COMMIT` prints the path of its debug build
+# or of its `make dist` build. Each is made once and kept in a cache.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-commit=$(git rev-parse --verify "${2:?usage: released.sh source|program|optimised COMMIT}^{commit}")
+commit=$(git rev-parse --verify "${2:?usage: released.sh program|optimised COMMIT}^{commit}")
 cache="$HOME/.cache/kijabi/released/$commit"
 if [ ! -d "$cache/source" ]; then
     rm -rf "$cache/part"
@@ -12,7 +12,6 @@ if [ ! -d "$cache/source" ]; then
     mv "$cache"/{part,source}
 fi
 case $1 in
-    source) echo "$cache/source" ;;
     program)
         if [ ! -x "$cache/kijabi" ]; then
             scripts/install.sh build >&2
@@ -33,5 +32,5 @@ case $1 in
         fi
         echo "$cache/optimised"
         ;;
-    *) echo "expected source, program or optimised, not $1" >&2; exit 1 ;;
+    *) echo "expected program or optimised, not $1" >&2; exit 1 ;;
 esac

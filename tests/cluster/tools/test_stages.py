@@ -178,7 +178,7 @@ def test_changed_areas_come_first_and_then_those_that_waited_longest(checkout):
 
 
 def test_released_names_select_stages():
-    for name in "packages demo cluster upgrade speed rust-api container arm64".split():
+    for name in "packages demo cluster upgrade speed container arm64".split():
         assert select(GROUPS["release"], [name])
     with pytest.raises(LookupError, match="no stage dem;"):
         select(GROUPS["release"], ["dem"])

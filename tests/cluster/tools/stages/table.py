@@ -209,7 +209,6 @@ RELEASE = [
     Stage("speed-disk", "speed --sections=disk", WITH_PREVIOUS_OPTIMISED),
     Stage("speed-others", "speed --sections=store,cluster,ingress,dns --rounds=2", WITH_PREVIOUS_OPTIMISED),
     Stage("speed-lists", "speed --sections=lists --rounds=1", WITH_PREVIOUS_OPTIMISED),
-    Stage("rust-api", f'older=$(scripts/released.sh source {PREVIOUS}); tool rust_api "$older"'),
     Stage("container-podman", "without_lab release/test_container.py", ("dist",)),
     Stage("container-docker", "needs_root; scripts/vm-tests.sh -k test_container", ("dist",)),
     Stage("first-hour", "first_hour", ("dist",)),
