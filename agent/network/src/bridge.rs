@@ -13,7 +13,6 @@ use kijabi_common::ip::{self, Dual, Family, IpNet, OfFamily as _};
 use serde_json::json;
 
 use crate::attachments::{self, Attachment};
-pub use crate::compat::{Bridge, configure, configured_range};
 use crate::links::{Change, Links, Mac, Setting, address_changes, apply};
 use crate::managed_table::ManagedTable;
 use crate::nft::{self, Syntax as _};
@@ -57,15 +56,9 @@ fn file(names: &Names) -> PathBuf {
 }
 
 impl PodNetwork {
-    /// Sets the bridge up once, for a node without peers.
-    pub(crate) async fn configure_bridge(&self) -> Result<(), Error> {
-        self.write_tables(&mut self.tables(), false).await?;
-        self.set_up().await
-    }
-
     /// Sets the bridge up and repairs it, until dropped.
     /// `masquerades_ipv6` includes pods with global IPv6 addresses.
-    pub async fn keep_bridge_with(self, masquerades_ipv6: bool, monitor: Arc<Monitor>) {
+    pub async fn keep_bridge(self, masquerades_ipv6: bool, monitor: Arc<Monitor>) {
         let (mut rules, mut links) = (monitor.rules(), monitor.links());
         let mut tables = self.tables();
         let mut check = kijabi_common::clock::every(CHECK_EVERY);

@@ -9,17 +9,13 @@ use std::time::Duration;
 
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::ip::{self, Family, OfFamily as _};
-use kijabi_common::tasks::Shutdown;
 use rustix::io::Errno;
 use tokio::sync::watch;
 
 use crate::command::output;
-pub use crate::compat::{give_up, hold};
 use crate::links::{Change, apply};
 use crate::{neighbours, netlink};
 
-const LIFETIME: Duration = Duration::from_secs(13);
-const RENEW_EVERY: Duration = Duration::from_secs(4);
 /// How late the kernel's timer removes an address.
 const TIMER_SLACK: Duration = Duration::from_millis(500);
 const LOOPBACK_INDEX: u32 = 1;
@@ -33,21 +29,6 @@ const NO_PREFIX_ROUTE: u32 = 0x200;
 const FLAGS: u16 = 8;
 const LOCAL: u16 = 2;
 const LIFETIMES: u16 = 6;
-
-/// Holds and announces the address until `term`. It then stays for at least 8 s, or until
-/// [`release`].
-pub(crate) async fn hold_during(address: IpAddr, term: Shutdown) {
-    let (extend, expiry) = watch::channel(clock::now() + LIFETIME);
-    let extending = async {
-        while tokio::time::timeout(RENEW_EVERY, term.wait()).await.is_err() {
-            extend.send_replace(clock::now() + LIFETIME);
-        }
-    };
-    tokio::select! {
-        () = extending => {}
-        () = hold_until(address, expiry) => {}
-    }
-}
 
 /// Holds the address while `expiry` is extended. The kernel removes it before that time.
 pub async fn hold_until(address: IpAddr, mut expiry: watch::Receiver<Instant>) {

@@ -8,7 +8,6 @@ pub mod balancers;
 pub mod bridge;
 pub mod cidr;
 pub mod command;
-mod compat;
 pub mod dns;
 mod error;
 pub mod firewall;
@@ -41,7 +40,6 @@ mod views;
 pub mod wireguard;
 
 pub use error::Error;
-pub use ipnet::Ipv4Net;
 pub use monitor::Monitor;
 pub use names::Names;
 pub use options::{Backend, Options, ReservedPorts};

@@ -50,7 +50,7 @@ pub struct Annotations {
 
 impl Annotations {
     /// Keeps them on the Node until dropped, with its WireGuard key if it has one.
-    pub async fn publish_with(
+    pub async fn publish(
         self,
         key: Option<PublicKey>,
         node: String,

@@ -6,7 +6,6 @@ use std::process::Stdio;
 use kijabi_common::ip::{self, Family, IpNet, OfFamily as _};
 
 use crate::command::command;
-pub use crate::compat::{Overlap, input_filter, nft_problem, overlaps};
 use crate::links::Links;
 use crate::ruleset::{self, Hook};
 use crate::{Names, proxy};

@@ -30,32 +30,27 @@ use crate::pod::{Known, NodeContext, Shared};
 use crate::runtime::cri::{Cri, socket_path};
 use crate::runtime::sandbox_health::SandboxHealth;
 use crate::runtime::{Runtime, Version};
-use crate::server::{AdminHandler, Bound, rotate_logs};
+use crate::server::{Bound, rotate_logs};
 use crate::static_pods::{Mirrored, publish};
 use crate::stats::Stats;
 use crate::volume::Volumes;
 use crate::volume::image::Mounter;
 use crate::volume::local_path::LocalPath;
-use crate::{AddOns, Config, Error};
+use crate::{Config, Error};
 
 /// How long pods wait for the proxy's first sync.
 const SERVICES_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Runs the agent of one node until `shutdown`. Containers keep running afterwards.
-pub async fn run_with_add_ons(
-    config: Config,
-    add_ons: AddOns,
-    admin: Option<AdminHandler>,
-    shutdown: Shutdown,
-) -> Result<(), Error> {
+pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
     let paths = prepare_directories(&config)?;
-    let server = bind_server(&config, &add_ons).await?;
+    let server = bind_server(&config).await?;
     let sandboxes = SandboxHealth::default();
     let cri = tokio::select! {
         () = shutdown.wait() => return Ok(()),
         cri = Box::pin(runtime(&config, &paths, &sandboxes, &shutdown)) => cri?,
     };
-    let host = Arc::new(Host { sandboxes, ..host(&config, add_ons, &paths, &cri).await? });
+    let host = Arc::new(Host { sandboxes, ..host(&config, &paths, &cri).await? });
     if host.has_slices {
         crate::systemd::set_sysctls();
     }
@@ -86,7 +81,8 @@ pub async fn run_with_add_ons(
         found = network.await_node(heartbeat.register()) => found,
     };
     if let Some(server) = server {
-        let serving = server.with_admin(admin).serve(shared.clone(), shutdown.clone());
+        let serving =
+            server.with_admin(config.admin.clone()).serve(shared.clone(), shutdown.clone());
         tasks::spawn("node-server", serving);
     }
     start_eviction_and_rotation(&shared, &paths, &shutdown);
@@ -98,7 +94,7 @@ pub async fn run_with_add_ons(
     let heart = tasks::spawn("heartbeat", async move { heart.run(beating).await });
     let proxy = network.start(node, dns).await?;
     let (ready, services_synced) = oneshot::channel();
-    let proxy = if shared.host.add_ons.service_proxy {
+    let proxy = if config.disable_service_proxy {
         tasks::spawn("dns-proxy", proxy.run_for_dns(ready, shutdown.clone()))
     } else {
         tasks::spawn("service-proxy", proxy.run(ready, shutdown.clone()))
@@ -122,10 +118,10 @@ fn start_canary(config: &Config, shared: &Arc<Shared>, failure: Option<&str>, sh
     }
 }
 
-async fn bind_server(config: &Config, add_ons: &AddOns) -> Result<Option<Bound>, Error> {
+async fn bind_server(config: &Config) -> Result<Option<Bound>, Error> {
     let Some(server) = &config.server else { return Ok(None) };
     let has_ipv6 =
-        config.node_ip.iter().chain(&add_ons.second_node_ip).any(std::net::IpAddr::is_ipv6);
+        config.node_ip.iter().chain(&config.second_node_ip).any(std::net::IpAddr::is_ipv6);
     let bind = kijabi_net::listen::widened(server.bind, has_ipv6);
     let server = crate::ServerConfig { bind, ..server.clone() };
     Ok(Some(Bound::bind(&server).await?.delegating(config.client.clone())))
@@ -143,12 +139,7 @@ fn prepare_directories(config: &Config) -> Result<Paths, Error> {
     Ok(paths)
 }
 
-async fn host(
-    config: &Config,
-    add_ons: AddOns,
-    paths: &Paths,
-    runtime: &Cri,
-) -> Result<Host, Error> {
+async fn host(config: &Config, paths: &Paths, runtime: &Cri) -> Result<Host, Error> {
     let apparmor = std::fs::read_to_string("/sys/module/apparmor/parameters/enabled");
     let (socket, snapshotter) = match &config.runtime_endpoint {
         Some(socket) => (socket, "overlayfs"),
@@ -164,11 +155,12 @@ async fn host(
         },
         has_slices: runtime.has_systemd_cgroups().await?,
         settings: Settings::load_over(
-            &add_ons.settings,
+            &config.settings,
             config.settings_file.as_deref(),
             &paths.data,
         )?,
-        add_ons,
+        cloud: config.cloud.clone(),
+        second_node_ip: config.second_node_ip,
         machine: Machine::read(&paths.data),
         features: runtime.features().await?.into(),
         has_apparmor: apparmor.is_ok_and(|enabled| enabled.starts_with('Y')),
@@ -319,7 +311,7 @@ fn shared(
         host: host.clone(),
         stats: Stats::default(),
         orders: Orders::default(),
-        isolation: (config.owns_network() && !host.add_ons.network_policies)
+        isolation: (config.owns_network() && !config.disable_network_policies)
             .then(|| Isolation::with_dns(&facts.name, &paths.network(), dns_service(config))),
     })
 }

@@ -43,6 +43,9 @@ pub enum Error {
     /// A setting is invalid.
     #[error("{0}")]
     Config(String),
+    /// A part of the network could not be set up.
+    #[error(transparent)]
+    Network(#[from] kijabi_network::Error),
     /// A runtime call failed.
     #[error(transparent)]
     Runtime(#[from] crate::runtime::RuntimeError),
@@ -67,18 +70,5 @@ impl Error {
 
     pub(crate) fn missing(program: &'static str, hint: &'static str) -> Self {
         Self::Missing { program, hint }
-    }
-}
-
-// The variants are repeated because they are part of this crate's released interface.
-impl From<kijabi_network::Error> for Error {
-    fn from(error: kijabi_network::Error) -> Self {
-        use kijabi_network::Error as Network;
-        match error {
-            Network::Missing { program, hint } => Self::Missing { program, hint },
-            Network::File { path, source } => Self::File { path, source },
-            Network::Command { command, reason } => Self::Command { command, reason },
-            Network::Config(message) => Self::Config(message),
-        }
     }
 }

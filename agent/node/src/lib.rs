@@ -10,7 +10,6 @@ mod cgroup_names;
 mod cgroups;
 mod cloud;
 mod command;
-mod compat;
 pub mod components;
 pub mod containerd;
 mod csi;
@@ -61,10 +60,9 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::Taint;
 
-pub use agent::run_with_add_ons;
+pub use agent::run;
 pub use cgroups::missing_controllers;
 pub use cloud::Cloud;
-pub use compat::{run, run_with_admin};
 pub use containerd::external_cni::ExternalCni;
 pub use containerd::teardown::teardown;
 pub use error::Error;
@@ -105,6 +103,8 @@ pub struct Config {
     pub ingress_ports: Vec<u16>,
     /// The address to report; without it the one the default route uses, or loopback.
     pub node_ip: Option<IpAddr>,
+    /// The node's address of the family that `node_ip` is not of.
+    pub second_node_ip: Option<IpAddr>,
     /// The port of the service proxy's `/healthz` and `/livez`, on all addresses; `None`: not served.
     pub proxy_health_port: Option<u16>,
     /// The port of the metrics of the service proxy and the DNS server, at the node's address.
@@ -120,30 +120,24 @@ pub struct Config {
     pub cluster_domain: String,
     /// A `KubeletConfiguration` file; without it `config.yaml` in `data_dir`, if that exists.
     pub settings_file: Option<PathBuf>,
+    /// Fields of a `KubeletConfiguration`, for those that the settings file does not have.
+    pub settings: serde_json::Map<String, serde_json::Value>,
     /// Control plane components that run in this process. Each is shown as a mirror pod.
     pub components: Vec<&'static str>,
     /// The node's HTTPS server; none: no logs can be fetched from this node.
     pub server: Option<ServerConfig>,
-}
-
-/// What the agent leaves to add-ons.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct AddOns {
+    /// Answers that server's paths below `/kijabi`.
+    pub admin: Option<server::AdminHandler>,
     /// The cloud provider settings.
     pub cloud: Cloud,
     /// Whether another server is the cluster DNS.
-    pub dns: bool,
+    pub disable_dns: bool,
     /// Whether another proxy forwards Services.
-    pub service_proxy: bool,
+    pub disable_service_proxy: bool,
     /// Whether another program enforces NetworkPolicies, or none.
-    pub network_policies: bool,
-    /// The node's address of the family that [`Config::node_ip`] is not of.
-    pub second_node_ip: Option<IpAddr>,
+    pub disable_network_policies: bool,
     /// Whether pods with global IPv6 addresses leave the cluster under the node's address, too.
     pub masquerades_ipv6: bool,
-    /// Fields of a `KubeletConfiguration`, for those that the settings file does not have.
-    pub settings: serde_json::Map<String, serde_json::Value>,
 }
 
 /// The node's HTTPS server (the kubelet's port 10250).
@@ -192,6 +186,7 @@ impl Config {
             own_ports: Vec::new(),
             ingress_ports: Vec::new(),
             node_ip: None,
+            second_node_ip: None,
             proxy_health_port: Some(10256),
             proxy_metrics_port: Some(10249),
             labels: BTreeMap::new(),
@@ -199,8 +194,15 @@ impl Config {
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".to_owned(),
             settings_file: None,
+            settings: serde_json::Map::new(),
             components: Vec::new(),
             server: None,
+            admin: None,
+            cloud: Cloud::default(),
+            disable_dns: false,
+            disable_service_proxy: false,
+            disable_network_policies: false,
+            masquerades_ipv6: false,
         }
     }
 }

@@ -92,7 +92,7 @@ impl Network<'_> {
             isolation.admit_ingress(directory);
             let enforcing = isolation.run(client, monitor, events.clone(), shutdown.clone());
             tasks::spawn("network-policies", enforcing);
-        } else if host.add_ons.network_policies {
+        } else if config.disable_network_policies {
             kijabi_network::policies::remove(&names).await?;
         }
         let (node, device) = (config.node_name.clone(), names.balancers());
@@ -105,7 +105,7 @@ impl Network<'_> {
             ingress_ports: config.ingress_ports.clone(),
         };
         let (node, client) = (config.node_name.clone(), config.client.clone());
-        let publishing = annotations.publish_with(key, node, client, directory.clone());
+        let publishing = annotations.publish(key, node, client, directory.clone());
         self.spawn("network-annotations", publishing);
         let dns = dns.or_else(|| self.start_dns(own)).map(|dns| {
             let standby = own.and_then(|it| it.of(dns.service.family())).map(|it| it.network());
@@ -126,16 +126,16 @@ impl Network<'_> {
             monitor: host.network.clone(),
             control: Arc::default(),
         };
+        let forwards = !config.disable_service_proxy;
         let (node, control) = (shared.clone(), proxy.control.clone());
         self.spawn("addon-pods", async move {
-            components::report(reporter(&node), control, dns).await;
+            components::report(reporter(&node, forwards), control, dns).await;
         });
         let ((count, open_nodes), node) = (watch::channel(0), shared.clone());
         self.spawn("open-nodes", count_open(directory.clone(), components::AGENT_LABEL, count));
-        self.spawn(
-            "addon-spread",
-            async move { components::spread(reporter(&node), open_nodes).await },
-        );
+        self.spawn("addon-spread", async move {
+            components::spread(reporter(&node, forwards), open_nodes).await
+        });
         directory.follow(&config.client, shutdown);
         Ok(proxy)
     }
@@ -180,7 +180,7 @@ impl Network<'_> {
         }
         self.spawn(
             "pod-bridge",
-            network.clone().keep_bridge_with(self.shared.host.add_ons.masquerades_ipv6, monitor()),
+            network.clone().keep_bridge(self.config.masquerades_ipv6, monitor()),
         );
         let firewall = network.clone().keep_firewall(!options.ignore_host_firewall, monitor());
         self.spawn("host-firewall", firewall);
@@ -211,7 +211,7 @@ impl Network<'_> {
     /// Starts the cluster DNS server. `own` is the node's pod CIDR on the built-in network.
     fn start_dns(&self, own: Option<Dual<IpNet>>) -> Option<LocalDns> {
         let Self { config, directory, shutdown, .. } = *self;
-        let service = dns_service(config).filter(|_| !self.shared.host.add_ons.dns)?;
+        let service = dns_service(config).filter(|_| !config.disable_dns)?;
         let family = service.family();
         let own = own.and_then(|it| it.of(family));
         let address =
@@ -257,12 +257,7 @@ async fn report_problems(host: Arc<Host>) {
     }
 }
 
-fn reporter(shared: &Shared) -> components::Reporter<'_> {
+fn reporter(shared: &Shared, forwards_services: bool) -> components::Reporter<'_> {
     let (addons, source) = (&shared.known.addons, shared.source.as_ref());
-    components::Reporter {
-        addons,
-        source,
-        ip: shared.addresses(),
-        forwards_services: !shared.host.add_ons.service_proxy,
-    }
+    components::Reporter { addons, source, ip: shared.addresses(), forwards_services }
 }

@@ -6,9 +6,6 @@
 mod apiserver;
 pub mod cluster;
 mod command;
-pub mod compare;
-mod compat;
-pub mod load;
 mod sections;
 
 pub use command::Line;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use clap::Parser;
-use kijabi_benches::load::{self, Bench};
 use kijabi_server::{Config, Member};
+use kijabi_store_bench::load::{self, Bench};
 
 #[derive(Parser)]
 struct Line {
@@ -108,13 +108,17 @@ async fn a_server_that_is_not_there_is_an_error() {
 }
 
 #[tokio::test]
-async fn a_comparison_can_be_spawned_and_names_a_missing_etcd() {
+async fn a_comparison_names_a_missing_etcd() {
+    #[derive(Parser)]
+    struct Whole {
+        #[command(flatten)]
+        bench: kijabi_benches::Line,
+    }
+
     let out = tempfile::tempdir().unwrap();
     let flag = format!("--out={}", out.path().display());
-    let line = Line::parse_from(["bench", "compare", "--etcd=/missing", "--kijabi=false", &flag]);
-    let load::Workload::Compare(args) = line.bench.workload else { panic!("another load") };
-    let task = kijabi_common::tasks::spawn("compare", kijabi_benches::compare::run(*args));
-    let error = task.await.unwrap().unwrap_err().to_string();
+    let line = Whole::parse_from(["bench", "compare", "--etcd=/missing", "--kijabi=false", &flag]);
+    let error = line.bench.run().await.unwrap_err().to_string();
     assert!(error.contains("cannot start /missing"), "{error}");
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use kijabi_common::ip::{self, Dual, Family, IpNet, OfFamily as _};
 use kijabi_kinds::kind::Kind;
+use kijabi_model::version::Level;
 
 use crate::backend::storage::{StoreOverride, StoreTls};
 use crate::history::HistoryConfig;
@@ -48,8 +49,10 @@ pub struct Config {
     pub etcd_tls: StoreTls,
     /// The folder of certificates and keys; created at the first start.
     pub pki_dir: PathBuf,
-    /// The addresses of services, unless the server is started with [`ServiceRanges`].
-    pub service_cidr: Ipv4Cidr,
+    /// The addresses of services.
+    pub service_ranges: ServiceRanges,
+    /// The API level to run at instead of the store's. A store at a lower level is raised permanently.
+    pub level: Option<Level>,
     /// The ports of services of type NodePort: first and last.
     pub node_ports: (u16, u16),
     /// Whether a request without credentials is taken as `system:anonymous` (and then mostly
@@ -118,7 +121,8 @@ impl Default for Config {
             etcd_overrides: Vec::new(),
             etcd_tls: StoreTls::default(),
             pki_dir: PathBuf::from("/etc/kubernetes/pki"),
-            service_cidr: Ipv4Cidr { address: Ipv4Addr::new(10, 96, 0, 0), prefix: 16 },
+            service_ranges: ServiceRanges(IpNet::new_assert([10, 96, 0, 0].into(), 16).into()),
+            level: None,
             node_ports: (30_000, 32_767),
             anonymous_auth: false,
             service_account_issuers: Vec::new(),
@@ -255,70 +259,12 @@ impl ServiceRanges {
     }
 }
 
-impl From<Ipv4Cidr> for ServiceRanges {
-    fn from(range: Ipv4Cidr) -> Self {
-        Self(IpNet::new_assert(range.address.into(), range.prefix.min(32)).into())
-    }
-}
-
 impl std::str::FromStr for ServiceRanges {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let ranges: Dual<IpNet> = text.parse()?;
         ranges.iter().try_for_each(Self::check).map(|()| Self(ranges))
-    }
-}
-
-/// A range of IPv4 addresses, such as `10.96.0.0/16`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ipv4Cidr {
-    /// The first address.
-    pub address: Ipv4Addr,
-    /// The prefix length.
-    pub prefix: u8,
-}
-
-impl Ipv4Cidr {
-    /// How many addresses the range has.
-    pub fn size(self) -> u32 {
-        1_u32.checked_shl(32 - u32::from(self.prefix)).unwrap_or(u32::MAX)
-    }
-
-    /// The address at `offset`, if it is in the range.
-    pub fn nth(self, offset: u32) -> Option<Ipv4Addr> {
-        (offset < self.size()).then(|| Ipv4Addr::from(u32::from(self.address) + offset))
-    }
-
-    /// The address of the cluster's DNS among services, which is kubeadm's.
-    pub fn dns_address(self) -> Option<Ipv4Addr> {
-        self.nth(10)
-    }
-
-    /// The offset of `address`, if it is in the range.
-    pub fn offset_of(self, address: Ipv4Addr) -> Option<u32> {
-        let offset = u32::from(address).checked_sub(u32::from(self.address))?;
-        (offset < self.size()).then_some(offset)
-    }
-}
-
-impl std::str::FromStr for Ipv4Cidr {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let bad = || format!("{text:?} is not a range of IPv4 addresses such as 10.96.0.0/16");
-        let range: ipnet::Ipv4Net = text.parse().map_err(|_| bad())?;
-        // Between 16 million and 4 addresses: less cannot hold the service `kubernetes`.
-        if !(8..=30).contains(&range.prefix_len()) {
-            return Err(bad());
-        }
-        Ok(Self { address: range.network(), prefix: range.prefix_len() })
-    }
-}
-
-impl std::fmt::Display for Ipv4Cidr {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.address, self.prefix)
     }
 }
 
@@ -355,14 +301,10 @@ mod tests {
 
     #[test]
     fn a_range_counts_from_its_first_address() {
-        let range: Ipv4Cidr = "10.96.3.7/16".parse().unwrap();
-        assert_eq!(range.to_string(), "10.96.0.0/16");
-        assert_eq!((range.size(), range.nth(1)), (65_536, Some(Ipv4Addr::new(10, 96, 0, 1))));
-        assert_eq!(range.nth(65_536), None);
-        assert_eq!(range.offset_of(Ipv4Addr::new(10, 96, 1, 0)), Some(256));
-        assert_eq!(range.offset_of(Ipv4Addr::new(10, 95, 255, 255)), None);
-        for bad in ["10.96.0.0", "10.96.0.0/33", "10.96.0.0/31", "x/16", "fd00::/64"] {
-            assert!(bad.parse::<Ipv4Cidr>().is_err(), "{bad}");
+        let ranges: ServiceRanges = "10.96.3.7/16".parse().unwrap();
+        assert_eq!(ranges.api_address(), Ipv4Addr::new(10, 96, 0, 1));
+        for bad in ["10.96.0.0", "10.96.0.0/33", "10.96.0.0/31", "x/16"] {
+            assert!(bad.parse::<ServiceRanges>().is_err(), "{bad}");
         }
     }
 

@@ -6,7 +6,6 @@
 
 mod backend;
 mod base;
-mod compat;
 pub mod config;
 mod controllers;
 #[cfg(test)]
@@ -20,7 +19,7 @@ mod testing;
 
 pub use backend::{cache, metrics, objects, registry, storage};
 pub use base::{body, configuration, exchange, limits, loopback, request, status, user, version};
-pub use config::{ClusterDefaults, Config, Ipv4Cidr, ServiceRanges};
+pub use config::{ClusterDefaults, Config, ServiceRanges};
 pub use controllers::{allocate, bootstrap, definitions};
 pub use endpoints::{
     aggregation, connect, discovery, handler, health, issuer, logs, negotiate, nodes, openapi,

@@ -54,7 +54,7 @@ impl Etcd {
 
     /// A client of it.
     pub(crate) fn client(&self) -> Client {
-        Client::connect(std::slice::from_ref(&self.endpoint)).unwrap()
+        Client::connect(std::slice::from_ref(&self.endpoint), &Default::default(), &[]).unwrap()
     }
 
     fn stop(&mut self) {
@@ -116,7 +116,7 @@ impl Gate {
 
     /// A client through the gate.
     pub(crate) fn client(&self) -> Client {
-        Client::connect(std::slice::from_ref(&self.address)).unwrap()
+        Client::connect(std::slice::from_ref(&self.address), &Default::default(), &[]).unwrap()
     }
 
     /// Opens or shuts it.

@@ -131,16 +131,7 @@ impl Election {
     /// Runs `lead` during each term of leadership, until `shutdown`. `lead` must return when its
     /// own shutdown signal reports the loss of the Lease; it is dropped at the latest when another
     /// candidate could take over.
-    pub async fn run<F, Fut>(&self, shutdown: &Shutdown, lead: F)
-    where
-        F: FnMut(Shutdown) -> Fut,
-        Fut: Future<Output = ()>,
-    {
-        self.run_paced(Pace::default(), shutdown, lead).await;
-    }
-
-    /// Like `run`, with custom timing.
-    pub async fn run_paced<F, Fut>(&self, pace: Pace, shutdown: &Shutdown, mut lead: F)
+    pub async fn run<F, Fut>(&self, pace: Pace, shutdown: &Shutdown, mut lead: F)
     where
         F: FnMut(Shutdown) -> Fut,
         Fut: Future<Output = ()>,

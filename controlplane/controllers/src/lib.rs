@@ -10,7 +10,6 @@ mod caches;
 mod churn;
 mod claims;
 mod clusterroleaggregation;
-mod compat;
 mod consistency;
 mod cronjob;
 mod csr;
@@ -86,10 +85,13 @@ use self::consistency::OwnWrites;
 pub use self::cronjob::schedule::last_scheduled;
 pub use self::csrsigning::ClusterSigning;
 use self::identity::Identities;
-pub use crate::compat::{run, run_paced};
 
 /// The default of `--node-monitor-grace-period`.
 pub const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(50);
+/// The defaults of `--node-cidr-mask-size-ipv4` and `--node-cidr-mask-size-ipv6`.
+pub const NODE_PREFIXES: (u8, u8) = (24, 64);
+/// The default of `--terminated-pod-gc-threshold`.
+pub const TERMINATED_PODS_MAX: usize = 12_500;
 
 /// What the controllers need to run.
 #[derive(Clone)]
@@ -111,21 +113,29 @@ pub struct Options {
     /// How long a node may miss heartbeats before it is unreachable
     /// ([`NODE_MONITOR_GRACE_PERIOD`]).
     pub node_monitor_grace_period: Duration,
-}
-
-/// Further flags of kube-controller-manager.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Tuning {
     /// The prefix lengths of a node's IPv4 and IPv6 range.
     pub node_prefixes: (u8, u8),
     /// How many terminated pods are kept.
     pub terminated_pods_max: usize,
+    /// The timing of the leader election.
+    pub pace: Pace,
 }
 
-impl Default for Tuning {
-    fn default() -> Self {
-        Self { node_prefixes: (24, 64), terminated_pods_max: 12_500 }
+impl Options {
+    /// kube-controller-manager's defaults. The CA and the pods' range have none, and are empty.
+    pub fn new(client: kube::Client, identity: String) -> Self {
+        Self {
+            client,
+            anonymous_client: None,
+            root_ca_pem: String::new(),
+            cluster_cidr: String::new(),
+            cluster_signing: None,
+            identity,
+            node_monitor_grace_period: NODE_MONITOR_GRACE_PERIOD,
+            node_prefixes: NODE_PREFIXES,
+            terminated_pods_max: TERMINATED_PODS_MAX,
+            pace: Pace::default(),
+        }
     }
 }
 
@@ -236,16 +246,11 @@ impl Drop for Subscriptions {
 }
 
 /// Runs the controllers whenever this process is the leader, until `shutdown`.
-pub async fn run_tuned(
-    options: Options,
-    tuning: Tuning,
-    pace: Pace,
-    shutdown: Shutdown,
-) -> Result<(), Error> {
+pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
     if options.identity.is_empty() {
         return Err(Error::NoIdentity);
     }
-    let range = nodeipam::Range::new(&options.cluster_cidr, tuning.node_prefixes)
+    let range = nodeipam::Range::new(&options.cluster_cidr, options.node_prefixes)
         .ok_or_else(|| Error::ClusterCidr(options.cluster_cidr.clone()))?;
     if let Some(signing) = &options.cluster_signing {
         signing.check().await.map_err(Error::ClusterSigning)?;
@@ -256,8 +261,8 @@ pub async fn run_tuned(
         name: "kube-controller-manager",
         identity: options.identity.clone(),
     };
-    let lead = |term| run_term(Context::new(&options, &term), &options, range, tuning);
-    election.run_paced(pace, &shutdown, lead).await;
+    let lead = |term| run_term(Context::new(&options, &term), &options, range);
+    election.run(options.pace.clone(), &shutdown, lead).await;
     Ok(())
 }
 
@@ -276,7 +281,7 @@ pub async fn run_garbage_collection(options: Options, shutdown: Shutdown) -> Res
 
 /// Runs all controllers with fresh caches for one term of leadership. Nothing writes after it
 /// returns.
-async fn run_term(context: Context, options: &Options, range: nodeipam::Range, tuning: Tuning) {
+async fn run_term(context: Context, options: &Options, range: nodeipam::Range) {
     let (identities, term) = (context.identities.clone(), context.term.clone());
     let subscriptions = Subscriptions::of(&context);
     // Subscribed before the watches start, so that no change is missed.
@@ -303,7 +308,7 @@ async fn run_term(context: Context, options: &Options, range: nodeipam::Range, t
     endpointslicemirroring::start(&context.account("endpointslicemirroring-controller"));
     loadbalancer::start(&context.account("kijabi-load-balancer"));
     namespace::start(&context.account("namespace-controller"), &object_counts);
-    podgc::start(&context.account("pod-garbage-collector"), tuning.terminated_pods_max);
+    podgc::start(&context.account("pod-garbage-collector"), options.terminated_pods_max);
     persistentvolume::start(&context.account("persistent-volume-binder"));
     localpath::start(&context.account("kijabi-local-path"));
     ephemeral::start(&context.account("ephemeral-volume-controller"));
@@ -354,20 +359,15 @@ mod tests {
             std::future::pending::<Result<http::Response<Body>, Infallible>>()
         });
         let options = Options {
-            client: kube::Client::new(service, "default"),
-            anonymous_client: None,
-            root_ca_pem: String::new(),
             cluster_cidr: "10.0.0.0/16".to_owned(),
-            cluster_signing: None,
-            identity: "a".to_owned(),
-            node_monitor_grace_period: NODE_MONITOR_GRACE_PERIOD,
+            ..Options::new(kube::Client::new(service, "default"), "a".to_owned())
         };
-        let (term, tuning) = (Shutdown::new(), Tuning::default());
-        let range = nodeipam::Range::new(&options.cluster_cidr, tuning.node_prefixes).unwrap();
+        let term = Shutdown::new();
+        let range = nodeipam::Range::new(&options.cluster_cidr, options.node_prefixes).unwrap();
         let context = Context::new(&options, &term);
         let caches = context.caches.clone();
         term.trigger();
-        run_term(context, &options, range, tuning).await;
+        run_term(context, &options, range).await;
 
         let weak = |(name, cache)| (name, Arc::downgrade(&cache));
         let mut alive: Vec<_> = caches.all().into_iter().map(weak).collect();

@@ -8,7 +8,6 @@ mod append;
 mod budget;
 mod changes;
 mod clock;
-mod compat;
 mod database;
 pub mod delta;
 mod dump;

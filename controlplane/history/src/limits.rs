@@ -1,8 +1,5 @@
 //! The history's bounds.
 
-#[expect(deprecated, reason = "keeps the released paths")]
-pub use crate::compat::{RECORD_EDITS_BYTES_MAX, TAIL_EDITS_SHARE};
-
 /// Consecutive deltas before a full state is stored. This bounds the cost of reading a state.
 pub const CHAIN_MAX: u32 = 32;
 /// A tail is smaller than this part of its state; otherwise the state is written whole.

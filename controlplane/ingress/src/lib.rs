@@ -28,7 +28,6 @@ mod buffer;
 mod certificates;
 mod claims;
 mod class;
-mod compat;
 mod connection;
 mod cors;
 mod external_auth;
@@ -84,7 +83,6 @@ use self::routes::Routes;
 use self::serve::Server;
 use self::site::Compiled;
 pub use crate::class::{CLASS, HSTS};
-pub use crate::compat::run;
 
 /// The minimum time between reconciliations.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -102,6 +100,8 @@ pub struct Options {
     pub address: IpAddr,
     /// Ports for HTTP and HTTPS; 0 disables one.
     pub ports: (u16, u16),
+    /// The cluster's DNS domain, if it is known. It tells Services from outside names.
+    pub domain: Option<String>,
 }
 
 impl std::fmt::Debug for Options {
@@ -130,17 +130,13 @@ struct Watched {
     wake: Arc<Notify>,
 }
 
-/// Serves Ingresses until `shutdown`. The cluster's DNS domain tells Services from outside names.
-pub async fn run_in_domain(
-    options: Options,
-    domain: Option<String>,
-    shutdown: Shutdown,
-) -> Result<(), Error> {
+/// Serves Ingresses until `shutdown`.
+pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
     if options.ports == (0, 0) {
         shutdown.wait().await;
         return Ok(());
     }
-    let watched = Watched::new(domain);
+    let watched = Watched::new(options.domain.clone());
     let certificates = Certificates::new()?;
     let (backends, https) = (watched.backends.clone(), options.ports.1);
     let forwarder = Forwarder::new(backends, certificates.clone(), https, shutdown.clone());

@@ -3,9 +3,7 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::{
-    Arg, ArgAction, ArgMatches, Args, ColorChoice, FromArgMatches, Parser, Subcommand, ValueEnum,
-};
+use clap::{Args, ColorChoice, Parser, Subcommand, ValueEnum};
 
 const TIMES: &str = "A TIME is \"2h ago\", \"90s\", \"yesterday 14:00\", \"14:30\", \
     \"2026-03-01 09:00\", RFC 3339, the output of date(1), or Unix time. Without a zone it is local.";
@@ -34,8 +32,7 @@ pub enum Command {
     /// Show a pod's life as a timeline; of a workload, Service or claim, that of its newest pod.
     Trace(Subject),
     /// Say what is wrong with an object, a namespace or the cluster, and since whose change.
-    #[command(mut_arg("words", Scope::optional_object), arg(Scope::flag()))]
-    Why(Subject),
+    Why(Why),
     /// Serve a read-only web console on loopback, with the rights of your kubeconfig.
     Console(Console),
 }
@@ -85,49 +82,21 @@ pub struct Subject {
     pub(crate) connection: Connection,
     #[command(flatten)]
     pub(crate) display: Display,
+}
+
+/// The arguments of `why`.
+#[derive(Args, Debug)]
+pub struct Why {
+    /// TYPE/NAME or TYPE NAME, as for kubectl; by default everything in the namespace.
+    #[arg(value_name = "OBJECT", num_args = 0..=2)]
+    pub(crate) words: Vec<String>,
     #[command(flatten)]
-    pub(crate) scope: Scope,
-}
-
-/// The `-A` of `why`. Released callers match `why`, `blame` and `trace` in one pattern, so all hold a
-/// [`Subject`], and only `why` declares the flag.
-#[derive(Debug)]
-pub(crate) struct Scope {
+    pub(crate) connection: Connection,
+    #[command(flatten)]
+    pub(crate) display: Display,
+    /// The whole cluster.
+    #[arg(short = 'A', long, conflicts_with = "words")]
     pub(crate) all_namespaces: bool,
-}
-
-impl Scope {
-    const ID: &str = "all-namespaces";
-
-    fn flag() -> Arg {
-        let flag = Arg::new(Self::ID).short('A').long(Self::ID).action(ArgAction::SetTrue);
-        flag.conflicts_with("words").help("The whole cluster")
-    }
-
-    fn optional_object(words: Arg) -> Arg {
-        let help = "TYPE/NAME or TYPE NAME, as for kubectl; by default everything in the namespace";
-        words.required(false).num_args(0..=2).help(help)
-    }
-}
-
-impl Args for Scope {
-    fn augment_args(command: clap::Command) -> clap::Command {
-        command
-    }
-
-    fn augment_args_for_update(command: clap::Command) -> clap::Command {
-        command
-    }
-}
-
-impl FromArgMatches for Scope {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        Ok(Self { all_namespaces: matches!(matches.try_get_one(Self::ID), Ok(Some(&true))) })
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Self::from_arg_matches(matches).map(|scope| *self = scope)
-    }
 }
 
 /// The arguments of `trash`.
@@ -288,9 +257,8 @@ mod tests {
     #[test]
     fn only_why_takes_a_namespace_or_the_cluster_as_its_subject() {
         let subject = |line| match parse(line)? {
-            Command::Why(it) | Command::Blame(it) | Command::Trace(it) => {
-                Some((it.words.len(), it.scope.all_namespaces))
-            }
+            Command::Why(it) => Some((it.words.len(), it.all_namespaces)),
+            Command::Blame(it) | Command::Trace(it) => Some((it.words.len(), false)),
             _ => None,
         };
         assert_eq!(subject("why"), Some((0, false)));

@@ -4,7 +4,6 @@
 
 mod admission_env;
 pub mod catalogue;
-mod compat;
 pub mod custom;
 pub mod gates;
 pub mod kind;

@@ -8,7 +8,6 @@ mod affinity;
 pub mod budgets;
 pub mod check;
 pub mod cluster;
-mod compat;
 pub mod config;
 mod devices;
 mod eligible;
@@ -49,8 +48,6 @@ use kijabi_common::tasks::Shutdown;
 
 pub use self::config::Config;
 use self::extender::Extender;
-#[doc(hidden)]
-pub use crate::compat::run;
 
 /// What the scheduler needs to run.
 #[derive(Clone)]
@@ -61,6 +58,8 @@ pub struct Options {
     pub identity: String,
     /// Profiles, extenders and leader election.
     pub config: Config,
+    /// The timing of the leader election.
+    pub pace: Pace,
 }
 
 impl std::fmt::Debug for Options {
@@ -81,20 +80,19 @@ pub enum Error {
 }
 
 /// Runs the scheduler until `shutdown`. It schedules pods only while it is the leader.
-pub async fn run_paced(options: Options, pace: Pace, shutdown: Shutdown) -> Result<(), Error> {
-    run_boxed(options, pace, shutdown).await
+pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
+    run_boxed(options, shutdown).await
 }
 
 /// Boxed, so that the work is compiled in this crate and with its optimisation, not in each caller's.
 fn run_boxed(
     options: Options,
-    pace: Pace,
     shutdown: Shutdown,
 ) -> futures::future::BoxFuture<'static, Result<(), Error>> {
-    Box::pin(run_here(options, pace, shutdown))
+    Box::pin(run_here(options, shutdown))
 }
 
-async fn run_here(options: Options, pace: Pace, shutdown: Shutdown) -> Result<(), Error> {
+async fn run_here(options: Options, shutdown: Shutdown) -> Result<(), Error> {
     if options.identity.is_empty() {
         return Err(Error::NoIdentity);
     }
@@ -116,7 +114,9 @@ async fn run_here(options: Options, pace: Pace, shutdown: Shutdown) -> Result<()
         identity: options.identity.clone(),
     };
     election
-        .run_paced(pace, &shutdown, |term| run::run_term(options.clone(), extenders.clone(), term))
+        .run(options.pace.clone(), &shutdown, |term| {
+            run::run_term(options.clone(), extenders.clone(), term)
+        })
         .await;
     Ok(())
 }

@@ -4,7 +4,6 @@
 //! that thread next needs room, so after a burst idle threads hold pages in which nothing is used.
 //! No option of mimalloc's changes that: its own regular look counts allocations, not time.
 
-mod compat;
 mod count;
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -14,8 +13,6 @@ use std::time::Duration;
 use kijabi_common::clock::{self, Instant};
 pub use mimalloc::MiMalloc;
 
-#[expect(deprecated, reason = "keeps the released paths")]
-pub use crate::compat::{keep_recent, stop_keeping};
 pub use crate::count::live_bytes;
 
 /// Larger blocks come from the C library, which joins them when they are freed. Most are buffers that

@@ -26,14 +26,13 @@ pub(crate) async fn agent(args: cli::Agent, shutdown: Shutdown) -> anyhow::Resul
             config.taints.push(Taint { key, value: Some(value), effect, time_added: None });
         }
         let pods: Dual<IpNet> = args.cluster_cidr.parse().map_err(anyhow::Error::msg)?;
-        return Assembly::alone(shutdown, |it| it.start_hollow_nodes(config, pods.families()))
-            .await;
+        config.families = pods.families();
+        return Assembly::alone(shutdown, |it| it.start_hollow_nodes(config)).await;
     }
     let node_name = args.node_name.unwrap_or_else(component::host_name);
     let mut config = Config::new(node_name, client, args.data_dir);
     config.network = args.network.options();
-    let mut add_ons = kijabi_agent::AddOns::default();
-    add_ons.cloud = args.plugins.cloud();
+    config.cloud = args.plugins.cloud();
     config.cni = args.plugins.cni();
     config.kubelet_dir = args.plugins.root_dir.unwrap_or(config.kubelet_dir);
     config.runtime_endpoint = args.container_runtime_endpoint;
@@ -41,7 +40,7 @@ pub(crate) async fn agent(args: cli::Agent, shutdown: Shutdown) -> anyhow::Resul
     config.pod_cidr = args.pod_cidr;
     config.cluster_cidr = Some(args.cluster_cidr);
     config.node_ip = args.node_ip.map(Dual::first);
-    add_ons.second_node_ip = args.node_ip.and_then(Dual::second);
+    config.second_node_ip = args.node_ip.and_then(Dual::second);
     config.cluster_dns = args.cluster_dns;
     config.cluster_domain = args.cluster_domain;
     config.labels = labels(&args.node_labels).context("--node-labels")?;
@@ -51,7 +50,7 @@ pub(crate) async fn agent(args: cli::Agent, shutdown: Shutdown) -> anyhow::Resul
         let bind = ([0, 0, 0, 0], args.port).into();
         config.server = Some(ServerConfig { bind, cert, key, client_ca });
     }
-    Assembly::alone(shutdown, |it| it.start_agent(config, add_ons, None)).await
+    Assembly::alone(shutdown, |it| it.start_agent(config)).await
 }
 
 /// `key=value` pairs.

@@ -20,7 +20,9 @@ pub(super) async fn run(args: cli::Apiserver, shutdown: Shutdown) -> anyhow::Res
 }
 
 async fn serve(args: cli::Apiserver, assembly: &Assembly) -> anyhow::Result<()> {
-    let (mut config, ranges) = (args.config()?, args.api.service_ranges()?);
+    let mut config = args.config()?;
+    config.service_ranges = args.api.service_ranges()?;
+    config.level = args.standalone.emulated_version;
     let (has_own_clients, controllers) =
         (config.tls.has_own_clients, args.standalone.test_controllers);
     // kube-apiserver has no CA: the server's own keys are on disk for the start only.
@@ -28,11 +30,11 @@ async fn serve(args: cli::Apiserver, assembly: &Assembly) -> anyhow::Result<()> 
     let temporary = temporary.context("cannot create a temporary directory")?;
     if let Some(temporary) = &temporary {
         if config.tls.serving.is_none() {
-            config.tls.serving = Some(serving_pair(&config, ranges, temporary.path())?);
+            config.tls.serving = Some(serving_pair(&config, temporary.path())?);
         }
         config.pki_dir = temporary.path().join("own");
     }
-    let server = assembly.start_api(config, ranges, args.standalone.emulated_version).await?;
+    let server = assembly.start_api(config).await?;
     tracing::info!(address = %server.local_addr(), "the API server serves");
     let mut kubeconfig = String::new();
     if has_own_clients || args.admin_kubeconfig.is_some() {
@@ -57,11 +59,7 @@ async fn serve(args: cli::Apiserver, assembly: &Assembly) -> anyhow::Result<()> 
 
 /// Returns `apiserver.crt` and `apiserver.key` in `--cert-dir`. If neither exists they are
 /// generated, with the signing CA appended to the certificate.
-fn serving_pair(
-    config: &Config,
-    ranges: kijabi_apiserver::ServiceRanges,
-    scratch: &Path,
-) -> anyhow::Result<PairFiles> {
+fn serving_pair(config: &Config, scratch: &Path) -> anyhow::Result<PairFiles> {
     let dir = &config.pki_dir;
     let (cert, key) = (dir.join("apiserver.crt"), dir.join("apiserver.key"));
     if cert.exists() || key.exists() {
@@ -70,7 +68,7 @@ fn serving_pair(
     let options = PkiOptions {
         advertise_address: config.advertised(),
         client_address: config.client_address(),
-        service_address: ranges.api_address(),
+        service_address: config.service_ranges.api_address(),
         hostname: config.hostname.clone(),
         ..PkiOptions::default()
     };

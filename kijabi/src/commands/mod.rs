@@ -147,8 +147,13 @@ async fn scheduler(
     let text = kijabi_common::config_text::read(kubeconfig)?;
     let anonymous = component::anonymous_config(&text, None).await?;
     args.serving.start(serving::SCHEDULER, anonymous, &shutdown).await?;
-    let options = kijabi_scheduler::Options { client, identity: election_identity(), config };
-    Assembly::alone(shutdown, |it| it.start_scheduler(options, None, Pace::default())).await
+    let options = kijabi_scheduler::Options {
+        client,
+        identity: election_identity(),
+        config,
+        pace: Pace::default(),
+    };
+    Assembly::alone(shutdown, |it| it.start_scheduler(options, None)).await
 }
 
 async fn ingress(
@@ -157,8 +162,8 @@ async fn ingress(
 ) -> anyhow::Result<()> {
     let client = component::client_of_file(&args.kubeconfig, None).await?;
     let ports = (args.ports.0, args.ports.1);
-    let options = kijabi_ingress::Options { client, address: args.address, ports };
-    Assembly::alone(shutdown, |it| it.start_ingress(options, None)).await
+    let options = kijabi_ingress::Options { client, address: args.address, ports, domain: None };
+    Assembly::alone(shutdown, |it| it.start_ingress(options)).await
 }
 
 async fn bench_dns(
@@ -195,16 +200,14 @@ async fn controllers(
         duration: args.cluster_signing_duration,
     });
     let options = kijabi_controllers::Options {
-        client,
         anonymous_client: args.use_service_account_credentials.then_some(anonymous),
         root_ca_pem,
         cluster_cidr: args.cluster_cidr,
         cluster_signing,
-        identity: election_identity(),
         node_monitor_grace_period: args.node_monitor_grace_period,
+        ..kijabi_controllers::Options::new(client, election_identity())
     };
-    Assembly::alone(shutdown, |it| it.start_controllers(options, args.tuning, Pace::default()))
-        .await
+    Assembly::alone(shutdown, |it| it.start_controllers(options, args.tuning)).await
 }
 
 /// The CA to publish to pods: from `file`, or else from the kubeconfig.

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context as _, anyhow, ensure};
 use kijabi_agent::node::settings::Settings;
 use kijabi_common::{config_text, spelling};
-use kijabi_controllers::Tuning;
+use kijabi_controllers::{NODE_PREFIXES, TERMINATED_PODS_MAX};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -75,10 +75,10 @@ impl Controllers {
     }
 
     /// For a cluster with these pod ranges. With two, the size without a family is that of the first.
-    pub(crate) fn tuning(self, ranges: &str) -> anyhow::Result<Tuning> {
-        let mut tuning = Tuning::default();
+    pub(crate) fn node_prefixes(self, ranges: &str) -> anyhow::Result<(u8, u8)> {
+        let mut prefixes = NODE_PREFIXES;
         let is_ipv6 = ranges.split(',').next().is_some_and(|it| it.contains(':'));
-        let (v4, v6) = &mut tuning.node_prefixes;
+        let (v4, v6) = &mut prefixes;
         for (prefix, given, is_first, max) in [
             (v4, self.node_cidr_mask_size_ipv4, !is_ipv6, 29),
             (v6, self.node_cidr_mask_size_ipv6, is_ipv6, 125),
@@ -92,11 +92,12 @@ impl Controllers {
                 "node-cidr-mask-size: a /{prefix} has no room for pods; the limit is {max}"
             );
         }
-        if let Some(given) = self.terminated_pod_gc_threshold {
-            tuning.terminated_pods_max =
-                usize::try_from(given).ok().filter(|it| *it > 0).unwrap_or(usize::MAX);
-        }
-        Ok(tuning)
+        Ok(prefixes)
+    }
+
+    pub(crate) fn terminated_pods_max(self) -> usize {
+        let Some(given) = self.terminated_pod_gc_threshold else { return TERMINATED_PODS_MAX };
+        usize::try_from(given).ok().filter(|it| *it > 0).unwrap_or(usize::MAX)
     }
 }
 

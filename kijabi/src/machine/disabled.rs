@@ -1,6 +1,6 @@
 //! The values of `--disable`: built-in components (also by their k3s names) and manifests.
 
-use kijabi_agent::{AddOns, Config};
+use kijabi_agent::Config;
 use serde::{Deserialize, Serialize};
 
 use super::ingress::IngressPorts;
@@ -36,16 +36,14 @@ impl Disabled {
     }
 
     /// Disables the agent's components.
-    pub(crate) fn apply(&self, config: &mut Config) -> AddOns {
+    pub(crate) fn apply(&self, config: &mut Config) {
         config.network.disable_servicelb |= self.has(BALANCER);
         if INGRESS.iter().any(|name| self.has(name)) {
             config.ingress_ports.clear();
         }
-        let mut add_ons = AddOns::default();
-        add_ons.dns = self.has(DNS);
-        add_ons.service_proxy = self.has(PROXY);
-        add_ons.network_policies = self.has(POLICIES);
-        add_ons
+        config.disable_dns = self.has(DNS);
+        config.disable_service_proxy = self.has(PROXY);
+        config.disable_network_policies = self.has(POLICIES);
     }
 
     /// The names that are close to that of a built-in part, each with that part.

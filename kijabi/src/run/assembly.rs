@@ -11,10 +11,7 @@ use anyhow::{Context as _, anyhow};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryFutureExt as _};
 use kijabi_agent::hollow;
-use kijabi_agent::server::AdminHandler;
-use kijabi_apiserver::{ApiServer, ServiceRanges};
-use kijabi_client::election::Pace;
-use kijabi_common::ip::{Dual, Family};
+use kijabi_apiserver::ApiServer;
 use kijabi_common::supervisor::{OnError, supervise};
 use kijabi_common::tasks::Shutdown;
 use kijabi_server::config::Options;
@@ -48,14 +45,11 @@ struct Parts {
 
 /// Fails unless an API server starts with these settings. Its tasks never run, so it neither
 /// accepts nor makes a connection.
-pub(super) fn check_api(
-    config: kijabi_apiserver::Config,
-    ranges: ServiceRanges,
-) -> anyhow::Result<()> {
+pub(super) fn check_api(config: kijabi_apiserver::Config) -> anyhow::Result<()> {
     let check = std::thread::spawn(move || {
         let _quiet = tracing::subscriber::set_default(tracing::subscriber::NoSubscriber::new());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(async { Ok(ApiServer::start_at(config, ranges, None).await.map(drop)?) })
+        runtime.block_on(async { Ok(ApiServer::start(config).await.map(drop)?) })
     });
     check.join().map_err(|_| anyhow!("the API server panicked"))?
 }
@@ -118,10 +112,8 @@ impl Assembly {
     pub(crate) async fn start_api(
         &self,
         config: kijabi_apiserver::Config,
-        ranges: ServiceRanges,
-        level: Option<kijabi_model::version::Level>,
     ) -> anyhow::Result<&ApiServer> {
-        let server = ApiServer::start_at(config, ranges, level).await?;
+        let server = ApiServer::start(config).await?;
         assert!(self.0.api.set(server).is_ok(), "an assembly has one API server");
         Ok(self.0.api.wait().await)
     }
@@ -132,34 +124,25 @@ impl Assembly {
         &self,
         options: kijabi_scheduler::Options,
         data: Option<PathBuf>,
-        pace: Pace,
     ) {
-        self.start(
-            SCHEDULER,
-            (options, data, pace),
-            |(mut options, data, pace), stop| async move {
-                if let Some(data) = data {
-                    options.config = component::scheduler_config_in(&data)?;
-                }
-                anyhow::Ok(kijabi_scheduler::run_paced(options, pace, stop).await?)
-            },
-        );
+        self.start(SCHEDULER, (options, data), |(mut options, data), stop| async move {
+            if let Some(data) = data {
+                options.config = component::scheduler_config_in(&data)?;
+            }
+            anyhow::Ok(kijabi_scheduler::run(options, stop).await?)
+        });
     }
 
     pub(crate) fn start_controllers(
         &self,
         options: kijabi_controllers::Options,
         flags: Controllers,
-        pace: Pace,
     ) {
-        self.start(
-            CONTROLLERS,
-            (options, flags, pace),
-            |(options, flags, pace), stop| async move {
-                let tuning = flags.tuning(&options.cluster_cidr)?;
-                anyhow::Ok(kijabi_controllers::run_tuned(options, tuning, pace, stop).await?)
-            },
-        );
+        self.start(CONTROLLERS, (options, flags), |(mut options, flags), stop| async move {
+            options.node_prefixes = flags.node_prefixes(&options.cluster_cidr)?;
+            options.terminated_pods_max = flags.terminated_pods_max();
+            anyhow::Ok(kijabi_controllers::run(options, stop).await?)
+        });
     }
 
     /// Of the controllers, only the garbage collector and the deletion of namespaces.
@@ -167,10 +150,8 @@ impl Assembly {
         self.start(CONTROLLERS, options, kijabi_controllers::run_garbage_collection);
     }
 
-    pub(crate) fn start_ingress(&self, options: kijabi_ingress::Options, domain: Option<String>) {
-        self.start(INGRESS, (options, domain), |(options, domain), stop| {
-            kijabi_ingress::run_in_domain(options, domain, stop)
-        });
+    pub(crate) fn start_ingress(&self, options: kijabi_ingress::Options) {
+        self.start(INGRESS, options, kijabi_ingress::run);
     }
 
     /// The installers of manifests and HelmCharts.
@@ -178,24 +159,17 @@ impl Assembly {
         self.start("add-ons", options, kijabi_addons::run);
     }
 
-    pub(crate) fn start_agent(
-        &self,
-        config: kijabi_agent::Config,
-        add_ons: kijabi_agent::AddOns,
-        admin: Option<AdminHandler>,
-    ) {
-        self.start(AGENT, (config, add_ons, admin), |(config, add_ons, admin), stop| {
-            kijabi_agent::run_with_add_ons(config, add_ons, admin, stop)
-        });
+    pub(crate) fn start_agent(&self, config: kijabi_agent::Config) {
+        self.start(AGENT, config, kijabi_agent::run);
     }
 
     /// Simulated nodes. An API server of this assembly can ask them for their usage.
-    pub(crate) fn start_hollow_nodes(&self, config: hollow::Config, families: Dual<Family>) {
+    pub(crate) fn start_hollow_nodes(&self, config: hollow::Config) {
         if let Some(api) = self.0.api.get() {
             let summaries = config.summaries.clone();
             api.ask_in_process(move |node| summaries.of(node));
         }
-        self.start("hollow-nodes", (config, families), hollow::run_in);
+        self.start("hollow-nodes", config, hollow::run);
     }
 
     /// Runs `role` with a copy of `options`, and again after a failure.

@@ -67,31 +67,30 @@ impl ControlPlaneClients<'_> {
         }
         let client = component::client_for(Component::Scheduler, &scheduler, self.via).await?;
         let (identity, config) = (self.identity.clone(), kijabi_scheduler::Config::default());
-        let options = kijabi_scheduler::Options { client, identity, config };
-        roles.start_scheduler(options, Some(self.data.to_owned()), self.paces.of_role());
+        let options =
+            kijabi_scheduler::Options { client, identity, config, pace: self.paces.of_role() };
+        roles.start_scheduler(options, Some(self.data.to_owned()));
 
         let anonymous = component::anonymous_config(&manager, self.via).await?;
+        let client = component::client_for(Component::Controllers, &manager, self.via).await?;
         let options = kijabi_controllers::Options {
-            client: component::client_for(Component::Controllers, &manager, self.via).await?,
             anonymous_client: Some(component::connect(anonymous, Some(Component::Controllers))?),
             root_ca_pem: self.pki.ca_pem().to_owned(),
             cluster_cidr: self.cluster_cidr.clone(),
             cluster_signing: Some(up::cluster_signing(self.data)),
-            identity: self.identity.clone(),
             node_monitor_grace_period: self.node_monitor_grace_period,
+            pace: self.paces.of_role(),
+            ..kijabi_controllers::Options::new(client, self.identity.clone())
         };
-        roles.start_controllers(
-            options,
-            Components::load(self.data)?.controllers,
-            self.paces.of_role(),
-        );
+        roles.start_controllers(options, Components::load(self.data)?.controllers);
 
         let options = kijabi_ingress::Options {
             client: component::client_via(&kubeconfig(up::INGRESS_USER)?, self.via).await?,
             address: self.ingress_address,
             ports: (self.ingress_ports.0, self.ingress_ports.1),
+            domain: Some(self.cluster_domain.to_owned()),
         };
-        roles.start_ingress(options, Some(self.cluster_domain.to_owned()));
+        roles.start_ingress(options);
         Ok(())
     }
 }

@@ -67,7 +67,7 @@ pub(super) async fn run(options: Options, stop: Shutdown) -> anyhow::Result<()> 
                 }
             }
         };
-        let elected = election.run_paced(pace.clone(), &turn, lead);
+        let elected = election.run(pace.clone(), &turn, lead);
         let watch = async {
             tokio::select! {
                 () = turn.wait() => {}

@@ -195,8 +195,9 @@ async fn control_plane(
             return Ok(());
         }
         // Not cancelled: an API server that has half started could not be stopped.
-        let config = apiserver_config(settings, plane, data)?;
-        let api = roles.start_api(config, settings.cluster.service_ranges()?, None).await?;
+        let mut config = apiserver_config(settings, plane, data)?;
+        config.service_ranges = settings.cluster.service_ranges()?;
+        let api = roles.start_api(config).await?;
         tokio::select! {
             ended = ended => ended,
             ended = with_api(settings, data, persistent, api, roles) => ended,
@@ -412,13 +413,15 @@ fn start_agent(
     }
     let bind = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), settings.kubelet_port).into();
     config.server = Some(files.server(bind));
-    let mut add_ons = settings.disable.apply(&mut config);
+    settings.disable.apply(&mut config);
     let given = crate::machine::components::Components::load(data)?;
-    (add_ons.settings, add_ons.masquerades_ipv6) = (given.kubelet, given.ipv6_masquerade);
-    add_ons.cloud = settings.cloud.clone();
-    add_ons.second_node_ip = settings.addresses().second();
+    config.settings = given.kubelet;
+    config.masquerades_ipv6 = given.ipv6_masquerade;
+    config.cloud = settings.cloud.clone();
+    config.second_node_ip = settings.addresses().second();
     let admin = report::handler(data, settings, archiver::problem, persistent.upgrades.clone());
-    roles.start_agent(config, add_ons, Some(admin));
+    config.admin = Some(admin);
+    roles.start_agent(config);
     Ok(())
 }
 

@@ -50,9 +50,10 @@ pub(crate) async fn up(args: cli::Up, shutdown: Shutdown) -> anyhow::Result<()> 
         let member = roles.start_store(store, Options::default()).await?;
         claim = Some(pid::claim(&data)?);
         super::chores::tend_process(&data, roles.stopping());
-        let config = apiserver_config(&args, &data)?;
-        let api =
-            roles.start_api(config, args.api.service_ranges()?, args.emulated_version).await?;
+        let mut config = apiserver_config(&args, &data)?;
+        config.service_ranges = args.api.service_ranges()?;
+        config.level = args.emulated_version;
+        let api = roles.start_api(config).await?;
         tracing::info!(port = api.local_addr().port(), "the API server serves");
         write_private(&data.join(ADMIN_KUBECONFIG), api.pki().admin_kubeconfig()?.as_bytes())?;
         start_clients(&args, &data, &node_name, api, roles).await?;
@@ -140,18 +141,16 @@ async fn start_clients(
     }
     let pods: Dual<IpNet> = args.cluster_cidr.parse().map_err(anyhow::Error::msg)?;
     if args.hollow > 0 {
-        roles.start_hollow_nodes(
-            kijabi_agent::hollow::Config::new(admin, args.hollow),
-            pods.families(),
-        );
+        let mut config = kijabi_agent::hollow::Config::new(admin, args.hollow);
+        config.families = pods.families();
+        roles.start_hollow_nodes(config);
     } else {
         let mut config = agent_config(args, data, node_name, pki).await?;
-        let mut add_ons = args.disabled.apply(&mut config);
-        add_ons.second_node_ip =
-            args.api.advertise_address.and_then(|it| address::second(it, pods));
+        args.disabled.apply(&mut config);
+        config.second_node_ip = args.api.advertise_address.and_then(|it| address::second(it, pods));
         super::chores::follow_certificates(data, shutdown);
         super::chores::label_node(admin, node_name.to_owned(), shutdown);
-        roles.start_agent(config, add_ons, None);
+        roles.start_agent(config);
     }
     Ok(())
 }

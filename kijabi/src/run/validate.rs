@@ -35,7 +35,7 @@ pub(crate) fn changed(now: Configuration, edits: &Values) -> anyhow::Result<Conf
     apiserver_args::parse(&plane.apiserver_args).context("--apiserver-arg")?;
     store_args::config(&plane.store_args).context("--etcd-arg")?;
     plane.archive.as_ref().map(Archive::window).transpose()?;
-    new.components.controllers.tuning(&settings.cluster.pod_network_cidr)?;
+    new.components.controllers.node_prefixes(&settings.cluster.pod_network_cidr)?;
     if let Some(floating) =
         settings.cluster.floating_address.filter(|_| edits.contains_key("floating-address"))
     {
@@ -84,7 +84,8 @@ pub(super) fn api_server_starts(of: &Configuration) -> anyhow::Result<()> {
         );
         *log = scratch.join("audit.log");
     }
-    assembly::check_api(config, of.settings.cluster.service_ranges()?).map_err(|error| {
+    config.service_ranges = of.settings.cluster.service_ranges()?;
+    assembly::check_api(config).map_err(|error| {
         let (why, all) =
             (error.to_string(), values::arguments(arguments.iter().map(String::as_str)));
         let named = all.iter().filter(|it| it.1.starts_with('/') && why.contains(&it.1));

@@ -187,8 +187,9 @@ fn configure(
         from_flags::complete_schedule(machine, plane, schedule.as_ref());
     }
     let all = from_flags::for_new_machine(machine, data, settings, saved)?;
-    let tuning = all.components.controllers.tuning(&all.settings.cluster.pod_network_cidr)?;
-    let node_prefixes = backup.is_none().then_some(tuning.node_prefixes);
+    let prefixes =
+        all.components.controllers.node_prefixes(&all.settings.cluster.pod_network_cidr)?;
+    let node_prefixes = backup.is_none().then_some(prefixes);
     preflight::check(
         &Plan { node_prefixes, ..plan(data, &all.settings) },
         &machine.ignore_preflight_errors,

@@ -87,6 +87,7 @@ async fn with_store(args: &TestCluster, data: &Path, shutdown: &Shutdown) -> any
         listen: (Ipv4Addr::LOCALHOST, 0).into(),
         etcd_endpoints: vec![socket.clone()],
         pki_dir: pki.clone(),
+        service_ranges: args.service_cidr,
         cluster_defaults: ClusterDefaults::Never,
         ..kijabi_apiserver::Config::default()
     };
@@ -99,7 +100,7 @@ async fn with_store(args: &TestCluster, data: &Path, shutdown: &Shutdown) -> any
     }
     // The controllers outlive the command, which may clean up when it is told to stop. A saved
     // cluster is a copy, so it need not stay readable by older releases.
-    let level = args.emulated_version.or(Some(kijabi_model::version::Level::CURRENT));
+    config.level = args.emulated_version.or(Some(kijabi_model::version::Level::CURRENT));
     Assembly::run(OnError::Return, &Shutdown::new(), async |assembly| {
         let handle = assembly.clone();
         let starting = async move { handle.start_store(store, Options::default()).await.map(drop) };
@@ -111,13 +112,13 @@ async fn with_store(args: &TestCluster, data: &Path, shutdown: &Shutdown) -> any
             let restored = prepared.restore(&socket, &pki).await;
             is_whole.await?;
             restored.context("cannot load the saved cluster")?;
-            assembly.start_api(config, args.service_cidr, level).await?
+            assembly.start_api(config).await?
         } else {
             // The store accepts connections before it has opened its files, so both start at once.
             while !socket_file.exists() && !starting.is_finished() {
                 tokio::time::sleep(POLL).await;
             }
-            let server = assembly.start_api(config, args.service_cidr, level).await;
+            let server = assembly.start_api(config).await;
             starting.await??;
             server?
         };

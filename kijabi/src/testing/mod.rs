@@ -45,8 +45,9 @@ pub(crate) async fn run(
         if controllers == Controllers::All {
             // The nodes register while the server bootstraps.
             wait_for(&client, "/api/v1/namespaces/kube-node-lease", |_| true).await?;
-            let config = kijabi_agent::hollow::Config::new(client.clone(), nodes);
-            roles.start_hollow_nodes(config, pods.families());
+            let mut config = kijabi_agent::hollow::Config::new(client.clone(), nodes);
+            config.families = pods.families();
+            roles.start_hollow_nodes(config);
             let serving = async {
                 wait_for_bootstrap(server).await;
                 try_join(wait_for(&client, "/readyz", |_| true), wait_for_nodes(&client, nodes))
@@ -117,26 +118,19 @@ fn start_controllers(
     // One name for every start: a server that is restarted need not wait for its own Leases.
     let identity = "kijabi-test".to_owned();
     let options = kijabi_controllers::Options {
-        client: client.clone(),
-        anonymous_client: None,
         root_ca_pem: pki.ca_pem().to_owned(),
         cluster_cidr: pods.to_string(),
-        cluster_signing: None,
-        identity: identity.clone(),
-        node_monitor_grace_period: kijabi_controllers::NODE_MONITOR_GRACE_PERIOD,
+        ..kijabi_controllers::Options::new(client.clone(), identity.clone())
     };
     match controllers {
         Controllers::None => {}
         Controllers::Gc => roles.start_garbage_collector(options),
         Controllers::All => {
-            roles.start_controllers(
-                options,
-                crate::machine::components::Controllers::default(),
-                Pace::default(),
-            );
+            roles.start_controllers(options, crate::machine::components::Controllers::default());
             let config = kijabi_scheduler::Config::default();
-            let scheduling = kijabi_scheduler::Options { client, identity, config };
-            roles.start_scheduler(scheduling, None, Pace::default());
+            let scheduling =
+                kijabi_scheduler::Options { client, identity, config, pace: Pace::default() };
+            roles.start_scheduler(scheduling, None);
         }
     }
 }

@@ -83,9 +83,10 @@ impl Cluster {
         let direct = self.pki.admin_kubeconfig_via(self.masters[0].api)?;
         kijabi_pki::write_private(&self.path(DIRECT_KUBECONFIG), direct.as_bytes())?;
         let pods: Dual<IpNet> = POD_RANGE.parse().map_err(anyhow::Error::msg)?;
-        let config =
+        let mut config =
             kijabi_agent::hollow::Config::new(component::client(&kubeconfig).await?, NODES);
-        nodes.start_hollow_nodes(config, pods.families());
+        config.families = pods.families();
+        nodes.start_hollow_nodes(config);
         component::client(&kubeconfig).await
     }
 

@@ -59,8 +59,8 @@ async fn serve(args: &DemoMaster, roles: &Assembly) -> anyhow::Result<()> {
     };
     config.history.directory = Some(own.join(HISTORY_DIR));
     config.history.asks_peers = false;
-    let services = SERVICE_RANGE.parse().map_err(anyhow::Error::msg)?;
-    let api = roles.start_api(config, services, None).await?;
+    config.service_ranges = SERVICE_RANGE.parse().map_err(anyhow::Error::msg)?;
+    let api = roles.start_api(config).await?;
     let clients = ControlPlaneClients {
         data: &args.directory,
         pki: api.pki(),

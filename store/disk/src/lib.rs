@@ -5,7 +5,6 @@
 //! [`state::State::flush`] has made its effects durable.
 
 pub mod bbolt;
-mod compat;
 pub mod etcd_wal;
 pub mod fault;
 pub mod lock;

@@ -167,28 +167,31 @@ impl Cluster {
                     pki_dir: PKI.into(),
                     hostname: name,
                     // Small ranges, so that addresses and ports are soon used again.
-                    service_cidr: "10.96.0.0/28".parse()?,
+                    service_ranges: "10.96.0.0/28".parse()?,
                     node_ports: (30_000, 30_011),
                     ..Default::default()
                 };
                 ApiServer::start(config).await?.wait().await;
             }
             Role::Manager => {
+                let client = linked(self.clients("system:kube-controller-manager", None).await);
                 let options = kijabi_controllers::Options {
-                    client: linked(self.clients("system:kube-controller-manager", None).await),
                     anonymous_client: Some(linked(self.clients("", None).await)),
                     root_ca_pem: self.pki.ca_pem().to_owned(),
                     cluster_cidr: "172.16.0.0/22".to_owned(),
-                    cluster_signing: None,
-                    identity,
                     node_monitor_grace_period: NODE_GRACE,
+                    ..kijabi_controllers::Options::new(client, identity)
                 };
                 kijabi_controllers::run(options, never).await?;
             }
             Role::Scheduler => {
                 let client = linked(self.clients("system:kube-scheduler", None).await);
-                let options =
-                    kijabi_scheduler::Options { client, identity, config: Default::default() };
+                let options = kijabi_scheduler::Options {
+                    client,
+                    identity,
+                    config: Default::default(),
+                    pace: Default::default(),
+                };
                 kijabi_scheduler::run(options, never).await?;
             }
             Role::Node => {

@@ -133,7 +133,6 @@ fn roles_are_assembled_in_one_place() {
         "kijabi_agent::run(",
         "kijabi_agent::run,",
         "kijabi_agent::run)",
-        "kijabi_agent::run_",
         "hollow::run",
     ];
     assert_none(&in_program(&roles, &["run/assembly.rs"]));

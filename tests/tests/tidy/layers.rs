@@ -44,12 +44,10 @@ fn first_name(path: &str) -> &str {
     path.trim_start().split(is_separator).next().unwrap_or_default()
 }
 
-/// A file without its comments, its test module and the re-exports that keep released paths.
+/// A file without its comments and its test module.
 fn product_code(text: &str) -> String {
     let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
-    let is_exempt =
-        |line: &str| line.starts_with("//") || line.starts_with("pub use crate::compat::");
-    lines.filter(|line| !is_exempt(line.trim_start())).collect::<Vec<_>>().join("\n")
+    lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
 }
 
 /// The first segment of a path, or of each path in a `{…}` group.
@@ -153,7 +151,7 @@ fn the_api_server_keeps_the_order_of_its_layers() {
         found.unwrap_or_else(|| panic!("add {module} to API_SERVER_LAYERS"))
     };
     let mut upward = edges(&crates(&sources())["controlplane/apiserver"]);
-    upward.retain(|(user, _)| !matches!(user.as_str(), "compat" | "e2e" | "testing"));
+    upward.retain(|(user, _)| !matches!(user.as_str(), "e2e" | "testing"));
     upward.retain(|(user, used)| layer(used) < layer(user));
     assert!(upward.is_empty(), "these modules use one of a higher layer: {upward:?}");
 }
@@ -203,15 +201,6 @@ fn cycles_are_found_through_every_form_of_path() {
         let found = cyclic_edges(&files.map(|(path, text)| (format!("x/src/{path}"), text.into())));
         let expected = if is_cycle { vec!["x: a -> b", "x: b -> a"] } else { vec![] };
         assert_eq!(Vec::from_iter(found), expected, "{file}: {text}");
-    }
-}
-
-#[test]
-fn compat_modules_are_only_re_exported() {
-    for (name, text) in sources().iter().filter(|(name, _)| name.contains("/src/")) {
-        let code = product_code(text);
-        let uses = code.contains("crate::compat") || code.contains("super::compat");
-        assert!(!uses, "{name} uses an item that is kept only for released callers");
     }
 }
 

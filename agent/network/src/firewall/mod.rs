@@ -14,7 +14,6 @@ use kijabi_common::tasks;
 
 use self::plan::Wanted;
 use crate::command::{output, require, with_input};
-pub use crate::compat::Firewall;
 use crate::nft::{Syntax as _, nft};
 use crate::ruleset::{self, Hook, Table};
 use crate::{Error, Monitor, Names, PodNetwork};

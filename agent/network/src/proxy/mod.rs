@@ -43,7 +43,6 @@ use self::endpoints::Topology;
 use self::health::Servers;
 use self::plan::NodeContext;
 use self::table::{Table, TableDiff};
-pub use crate::compat::{DnsServer, Proxy};
 use crate::nft::{self, TableId, nft};
 use crate::node_view::NodeView;
 use crate::ruleset::TableStamp;

@@ -15,7 +15,6 @@ use kijabi_common::ip::{Dual, Family, IpNet, OfFamily as _};
 use tokio::sync::{Notify, watch};
 
 use self::plan::{Local, Remote, Transport};
-pub use crate::compat::Routes;
 use crate::links::{Change, Links, apply};
 use crate::managed_table::ManagedTable;
 use crate::nft::{self, TableId, nft};

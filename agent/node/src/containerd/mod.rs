@@ -11,7 +11,6 @@ pub mod extra;
 mod handlers;
 pub(crate) mod installed;
 pub(crate) mod log;
-pub mod network;
 pub mod registries;
 pub(crate) mod supervise;
 pub mod teardown;

@@ -47,6 +47,8 @@ pub struct Config {
     pub client: kube::Client,
     /// How many.
     pub count: u32,
+    /// Every node and pod has an address of each of these families.
+    pub families: Dual<Family>,
     /// Names are this and a number from 0: `hollow-0`.
     pub prefix: String,
     /// Labels on every node.
@@ -67,6 +69,7 @@ impl Config {
         Self {
             client,
             count,
+            families: Dual::default(),
             prefix: "hollow-".to_owned(),
             labels: BTreeMap::new(),
             taints: Vec::new(),
@@ -79,21 +82,13 @@ impl Config {
 
 /// Runs the simulated nodes until `shutdown`.
 pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
-    run_in((config, Dual::default()), shutdown).await
-}
-
-/// The same with an address of each of these families for every node and pod.
-pub async fn run_in(
-    (config, families): (Config, Dual<Family>),
-    shutdown: Shutdown,
-) -> Result<(), Error> {
     if config.count > NODES_MAX {
         return Err(Error::config(format!(
             "{} hollow nodes requested; the maximum is {NODES_MAX}",
             config.count
         )));
     }
-    let addresses = Addresses::of(families);
+    let addresses = Addresses::of(config.families);
     // Simulated containers run nothing that would look for a service.
     let source =
         Arc::new(Kube::for_nodes(config.count as usize, config.client.clone(), Cache::new(&[])));
@@ -122,7 +117,6 @@ async fn node(
     let name = format!("{}{index}", config.prefix);
     let families = addresses.families();
     let second_node_ip = families.second().map(|it| address(it, index));
-    let add_ons = crate::AddOns { second_node_ip, ..crate::AddOns::default() };
     let runtime: Arc<dyn Runtime> = Arc::new(Memory::new(addresses));
     let version = env!("CARGO_PKG_VERSION").to_owned();
     let facts = Facts {
@@ -158,7 +152,7 @@ async fn node(
         orders: Orders::default(),
         isolation: None,
         host: Arc::new(crate::node::host::Host {
-            add_ons,
+            second_node_ip,
             simulated_objects: config.watches_network.then(Default::default),
             ..Default::default()
         }),

@@ -35,7 +35,9 @@ pub struct Host {
     pub(crate) has_apparmor: bool,
     /// Whether the runtime may label containers. The agent's own containerd does not.
     pub(crate) has_selinux: bool,
-    pub(crate) add_ons: crate::AddOns,
+    pub(crate) cloud: crate::Cloud,
+    /// The node's address of the other IP family.
+    pub(crate) second_node_ip: Option<std::net::IpAddr>,
     /// The runtime's socket, if the agent runs it.
     pub(crate) own_containerd: Option<PathBuf>,
     /// The agent's own directory.

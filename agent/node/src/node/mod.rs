@@ -70,7 +70,7 @@ impl Heartbeat {
         // Nothing is written unless it must be: a webhook that is down may need this node's pods.
         let Some(node) = nodes.get_opt(&self.facts.name).await? else {
             let mut node = status::registration(&self.facts);
-            self.host.add_ons.cloud.register(&mut node, self.facts.address);
+            self.host.cloud.register(&mut node, self.facts.address);
             return nodes.create(&PostParams::default(), &node).await;
         };
         let labels = status::labels(&self.facts);
@@ -81,7 +81,7 @@ impl Heartbeat {
         if let (None, Some(cidr)) = (cidr, &self.facts.pod_cidr) {
             patch["spec"] = json!({"podCIDR": cidr.split(',').next(), "podCIDRs": cidr.split(',').collect::<Vec<_>>()});
         }
-        self.host.add_ons.cloud.update(&node, self.facts.address, &mut patch);
+        self.host.cloud.update(&node, self.facts.address, &mut patch);
         if is_labelled && patch == only_labels {
             return Ok(node);
         }
@@ -190,8 +190,8 @@ impl Heartbeat {
             let feature = kijabi_model::well_known::RESTARTS_ALL_CONTAINERS;
             status.declared_features.get_or_insert_default().push(feature.to_owned());
         }
-        addresses::show_on_node(self.host.add_ons.second_node_ip, &mut status);
-        self.host.add_ons.cloud.set_addresses(&current, &mut status);
+        addresses::show_on_node(self.host.second_node_ip, &mut status);
+        self.host.cloud.set_addresses(&current, &mut status);
         let removed = status::adopt_extended_resources(&current, &mut status);
         let clock = kijabi_common::clock::now();
         if let Some((old, sent)) = last

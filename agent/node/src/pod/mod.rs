@@ -204,7 +204,7 @@ impl Shared {
     }
 
     pub(crate) fn addresses(&self) -> Dual<IpAddr> {
-        Dual::new(self.node.ip, self.host.add_ons.second_node_ip)
+        Dual::new(self.node.ip, self.host.second_node_ip)
     }
 }
 

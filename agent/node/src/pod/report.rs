@@ -68,11 +68,7 @@ impl Reporter {
             stopping,
         };
         let mut status = status::compute_after(self.reported(pod), view, context);
-        crate::node::addresses::show_on_pod(
-            self.shared.host.add_ons.second_node_ip,
-            pod,
-            &mut status,
-        );
+        crate::node::addresses::show_on_pod(self.shared.host.second_node_ip, pod, &mut status);
         status
     }
 

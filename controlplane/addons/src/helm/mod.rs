@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use kijabi_client::cache::spawn_watch;
-use kijabi_client::election::Election;
+use kijabi_client::election::{Election, Pace};
 use kijabi_client::events::EventType;
 use kijabi_client::{Cache, Key, WorkQueue};
 use kijabi_common::tasks::Shutdown;
@@ -76,7 +76,7 @@ pub(crate) async fn run(api: Api, identity: &str, api_port: u16, shutdown: &Shut
         name: "kijabi-helm-controller",
         identity: identity.to_owned(),
     };
-    election.run(shutdown, |term| controller.lead(term)).await;
+    election.run(Pace::default(), shutdown, |term| controller.lead(term)).await;
 }
 
 /// The machine's proxy, if it has one. helm reaches the cluster itself directly.

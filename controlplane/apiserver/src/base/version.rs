@@ -4,8 +4,6 @@
 use kijabi_model::version::{Level, MINOR};
 use serde_json::{Value, json};
 
-pub use crate::compat::version;
-
 /// The version of Kubernetes whose API is served.
 pub const GIT_VERSION: &str = kijabi_model::version::GIT_VERSION;
 

@@ -69,7 +69,7 @@ impl std::fmt::Debug for Nodes {
 
 impl Nodes {
     /// A client of the kubelets of the Nodes in `objects`.
-    pub(crate) fn with_trust(
+    pub(crate) fn new(
         objects: Arc<dyn Objects>,
         trust: &Trust,
         allow_loopback: bool,

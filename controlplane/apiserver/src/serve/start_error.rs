@@ -41,7 +41,4 @@ pub enum StartError {
     /// An admission plugin to enable or disable does not exist.
     #[error("admission plugin {0:?} is unknown")]
     AdmissionPlugin(String),
-    /// The range of service addresses has no first address.
-    #[error("service range {0} is too small")]
-    ServiceRange(crate::config::Ipv4Cidr),
 }

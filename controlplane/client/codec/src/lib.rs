@@ -26,7 +26,3 @@ pub fn member<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
 pub fn copy<K: Clone>(object: &K) -> K {
     object.clone()
 }
-
-#[doc(hidden)]
-#[deprecated(note = "always empty")]
-pub static INSTANCES: &[fn(&str) -> Result<()>] = &[];

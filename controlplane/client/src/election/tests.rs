@@ -150,7 +150,7 @@ fn paced_candidate(
                 tokio::time::sleep(stopping).await;
             }
         };
-        election.run_paced(pace, &shutdown, lead).await;
+        election.run(pace, &shutdown, lead).await;
     })
 }
 

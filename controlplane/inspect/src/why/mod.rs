@@ -42,7 +42,7 @@ pub(crate) use self::pod::{requires, workload_of};
 pub(crate) use self::signals::config::reads_once;
 use self::status::{WORKLOADS, all_of, any, is_recent, reported, warnings, written};
 pub(crate) use self::survey::{Finding, Survey};
-use crate::cli::Subject;
+use crate::cli::Why;
 use crate::desired::begins_deletion;
 use crate::history_api::{Changes, Filter};
 use crate::objects::{self, Health};
@@ -52,15 +52,15 @@ use crate::suggested::{self, UNDO};
 use crate::terminal::{self, Screen, Tone};
 use crate::{limits, times};
 
-pub(crate) async fn run(args: Subject) -> anyhow::Result<()> {
+pub(crate) async fn run(args: Why) -> anyhow::Result<()> {
     if !args.display.is_json() {
         suggested::use_connection(&args.connection);
     }
     let session = Session::open(&args.connection).await?;
     let catalog = Catalog::discover(&session).await?;
     let (label, namespace, diagnosis, causes) = if args.words.is_empty() {
-        let namespace = if args.scope.all_namespaces { "" } else { session.namespace.as_str() };
-        let label = if args.scope.all_namespaces {
+        let namespace = if args.all_namespaces { "" } else { session.namespace.as_str() };
+        let label = if args.all_namespaces {
             "the cluster".into()
         } else {
             format!("namespace/{namespace}")

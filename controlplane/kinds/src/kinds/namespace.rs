@@ -9,8 +9,6 @@ use serde_json::{Value, json};
 use super::check;
 use super::look::{EditFields, Look};
 use super::show;
-#[doc(hidden)]
-pub use crate::compat::prepare_deletion;
 use crate::kind::Strategy;
 
 /// The finalizer that keeps a namespace until it is empty.

@@ -14,7 +14,7 @@ use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::civil::DateTime;
 use k8s_openapi::jiff::tz::TimeZone;
 use kijabi_bucket::{Folder, Location, Variables};
-use kijabi_client::election::Election;
+use kijabi_client::election::{Election, Pace};
 use kijabi_client::events::{EventApi, EventType, Note, Recorder};
 use kijabi_client::time;
 use kijabi_common::clock;
@@ -106,7 +106,7 @@ impl BackupRunner {
         }
         let election = Election { client, namespace: "kube-system", name: LEASE, identity: holder };
         election
-            .run(&shutdown, |term| {
+            .run(Pace::default(), &shutdown, |term| {
                 let (work, this) = (self.back_up_periodically(&events), &self);
                 async move {
                     tokio::select! {

@@ -210,7 +210,7 @@ fn arguments_of_components_are_kept_or_named() {
     let wanted = json!({"maxPods": 250, "containerLogMaxFiles": 3, "podPidsLimit": 99,
         "evictionHard": {"memory.available": "1Gi"}});
     assert_eq!(json!(kept.kubelet), wanted);
-    assert_eq!(kept.controllers.tuning("10.0.0.0/8").unwrap().node_prefixes, (22, 64));
+    assert_eq!(kept.controllers.node_prefixes("10.0.0.0/8").unwrap(), (22, 64));
     assert!(kept.ipv6_masquerade);
     assert_eq!(args.node_monitor_grace_period.unwrap(), "20s");
 }

@@ -117,6 +117,7 @@ async fn isolated(
             .clone()
             .or_else(|| encryption::find(&pki_dir)),
         pki_dir,
+        service_ranges: description.cluster.service_ranges()?,
         cluster_defaults: kijabi_apiserver::ClusterDefaults::Never,
         ..kijabi_apiserver::Config::default()
     };
@@ -127,7 +128,7 @@ async fn isolated(
         assembly.start_store(store, Options::default()).await?;
         let census =
             Census::take(StoreClient::connect(&Access::new(vec![socket], None)).await?).await?;
-        let api = assembly.start_api(config, description.cluster.service_ranges()?, None).await?;
+        let api = assembly.start_api(config).await?;
         let kubeconfig = api.pki().admin_kubeconfig()?;
         let client = component::client(&kubeconfig).await?;
         let verdict = tokio::select! {

@@ -30,7 +30,6 @@ use rocksdb::{
 use sizing::SIZES;
 pub use work_space::WorkSpace;
 
-pub use crate::compat::is_damage;
 use crate::fault::{Fault, Recorder};
 
 const STALL_POLL_INTERVAL: Duration = Duration::from_micros(250);

@@ -227,7 +227,7 @@ fn manifest_bit_flips_open_or_are_reported_as_corruption() {
         flipped[at] ^= bit;
         std::fs::write(&path, flipped).unwrap();
         if let Err(error) = State::open_read_only(dir.path()) {
-            assert!(error.is_damage() && is_damage(&error.clone().into()), "byte {at}: {error}");
+            assert!(error.is_damage(), "byte {at}: {error}");
             damaged += 1;
         }
     }

@@ -121,7 +121,8 @@ async fn a_gap_that_is_compacted_away_fills_the_cache_anew_and_ends_its_watchers
 
 #[tokio::test]
 async fn a_cache_that_cannot_fill_says_so() {
-    let client = Client::connect(&[kijabi_test_ports::free_url()]).unwrap();
+    let client =
+        Client::connect(&[kijabi_test_ports::free_url()], &Default::default(), &[]).unwrap();
     let config_maps = catalogue::lookup("", "v1", "configmaps").unwrap().into();
     let cache = WatchCache::new(config_maps, client, Arc::new(AtomicBool::new(true))).unwrap();
     let error = cache.wait_fresh(Revision(0)).await.unwrap_err();

@@ -69,13 +69,8 @@ impl Page {
 
 impl Client {
     /// Prepares connections to `endpoints` (`http://host:port` or `unix:///path`). They are made
-    /// when first used; none has to answer now.
-    pub fn connect(endpoints: &[String]) -> Result<Self, StoreError> {
-        Self::connect_with(endpoints, &StoreTls::default(), &[])
-    }
-
-    /// Like `connect`, with TLS and per-resource stores.
-    pub fn connect_with(
+    /// when first used; none has to answer now. `overrides` name the stores of single resources.
+    pub fn connect(
         endpoints: &[String],
         tls: &StoreTls,
         overrides: &[StoreOverride],

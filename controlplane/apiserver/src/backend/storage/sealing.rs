@@ -72,7 +72,8 @@ resources:
     async fn a_value_is_plain_only_if_neither_it_nor_the_next_is_encrypted() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, CONFIGURATION).unwrap();
-        let open = Client::connect(&["unix:///nowhere".to_owned()]).unwrap();
+        let open =
+            Client::connect(&["unix:///nowhere".to_owned()], &Default::default(), &[]).unwrap();
         let encrypting = open.clone().encrypted(Some(Encryption::read(file.path()).unwrap()));
         let map = || Bytes::from_static(b"/registry/configmaps/n/a");
         let pod = || Bytes::from_static(b"/registry/pods/n/a");

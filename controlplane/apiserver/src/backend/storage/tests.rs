@@ -162,12 +162,13 @@ async fn objects_share_a_lease_and_expire_with_it() {
 
 #[tokio::test]
 async fn a_store_that_is_not_there_is_unavailable_and_bad_addresses_are_refused() {
-    let client = Client::connect(&[kijabi_test_ports::free_url()]).unwrap();
+    let client =
+        Client::connect(&[kijabi_test_ports::free_url()], &Default::default(), &[]).unwrap();
     assert!(matches!(client.get(&key("a")).await, Err(StoreError::Unavailable(_))));
     for bad in ["127.0.0.1:2379", "ftp://x", ""] {
-        assert!(Client::connect(&[bad.to_owned()]).is_err(), "{bad:?}");
+        assert!(Client::connect(&[bad.to_owned()], &Default::default(), &[]).is_err(), "{bad:?}");
     }
-    assert!(Client::connect(&[]).is_err());
+    assert!(Client::connect(&[], &Default::default(), &[]).is_err());
 }
 
 #[tokio::test]
@@ -175,7 +176,7 @@ async fn a_store_that_is_not_there_is_unavailable_and_bad_addresses_are_refused(
 async fn a_dead_endpoint_beside_a_living_one_costs_no_request() {
     let etcd = Etcd::start().await;
     let endpoints = [kijabi_test_ports::free_url(), etcd.endpoint().to_owned()];
-    let client = Client::connect(&endpoints).unwrap();
+    let client = Client::connect(&endpoints, &Default::default(), &[]).unwrap();
     for n in 0..20 {
         let name = key(&format!("k{n}"));
         done(client.create(&name, value("1"), 0).await.unwrap());
@@ -233,7 +234,8 @@ async fn a_write_whose_answer_is_lost_is_not_sent_again() {
     let etcd = Etcd::start().await;
     let (line, heard) = watch::channel(Line::Open);
     let address = lossy_proxy(etcd.endpoint().to_owned(), heard).await;
-    let (lossy, direct) = (Client::connect(&[address]).unwrap(), etcd.client());
+    let (lossy, direct) =
+        (Client::connect(&[address], &Default::default(), &[]).unwrap(), etcd.client());
     let first = done(lossy.create(&key("a"), value("1"), 0).await.unwrap());
     line.send_replace(Line::Mute);
     let writing = kijabi_common::tasks::spawn("write", async move {

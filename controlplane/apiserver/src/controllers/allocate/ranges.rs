@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn a_range_is_used_from_when_it_is_ready_until_it_goes() {
-        let ranges = Ranges::new("10.96.0.0/16".parse().unwrap());
+        let ranges = Ranges::of("10.96.0.0/16".parse().unwrap());
         let mut object =
             json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["203.0.113.0/24"]}});
         assert_eq!(next(&mut object, false, false), Some(Write::Object));

@@ -17,7 +17,7 @@ struct Setup {
 
 async fn setup(range: &str, ports: (u16, u16)) -> Setup {
     let etcd = Etcd::start().await;
-    let services = Services::new(etcd.client(), Ranges::new(range.parse().unwrap()), ports);
+    let services = Services::new(etcd.client(), Ranges::of(range.parse().unwrap()), ports);
     Setup { _etcd: etcd, services, user: User::default() }
 }
 

@@ -10,7 +10,7 @@ mod priority;
 mod service;
 mod storage;
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -54,7 +54,7 @@ pub struct Bootstrap {
     /// The cluster IP of the `kubernetes` Service.
     pub service_address: IpAddr,
     /// The address of the service `kube-dns`, if the range has room for it.
-    pub dns_address: Option<Ipv4Addr>,
+    pub dns_address: Option<IpAddr>,
     /// The host name in this server's identity Lease.
     pub hostname: String,
     /// What is created beyond Kubernetes' own objects.
@@ -70,7 +70,6 @@ struct Progress {
     has_defaults: bool,
     /// Whether a new cluster gets a trash.
     wants_trash: bool,
-    dns_address: Option<IpAddr>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -83,18 +82,12 @@ enum BootstrapError {
 
 impl Bootstrap {
     /// Reconciles until `shutdown`, then removes this server from the endpoints. `wants_trash`
-    /// enables a new cluster's trash. `dns_address` overrides the field and may be IPv6.
-    pub(crate) async fn run_with(
-        self,
-        wants_trash: bool,
-        dns_address: Option<IpAddr>,
-        shutdown: Shutdown,
-    ) {
+    /// enables a new cluster's trash.
+    pub(crate) async fn run(self, wants_trash: bool, shutdown: Shutdown) {
         let mut identity = IdentityLeases::new(&self.hostname, self.address, self.port);
         let mut master_leases = self.master_leases();
         let has_defaults = self.defaults == ClusterDefaults::Never;
-        let mut progress =
-            Progress { has_defaults, wants_trash, dns_address, ..Progress::default() };
+        let mut progress = Progress { has_defaults, wants_trash, ..Progress::default() };
         let mut retries = BACKOFF.retries();
         while !shutdown.is_triggered() {
             let pause = match self.once(&mut progress, &mut identity, master_leases.as_mut()).await
@@ -230,7 +223,7 @@ impl Bootstrap {
         }
         storage::ensure(&self.client).await?;
         // If another Service has the address, only cluster DNS is affected.
-        if let Some(address) = progress.dns_address
+        if let Some(address) = self.dns_address
             && let Err(error) = service::ensure_dns(&self.client, address).await
         {
             if !matches!(error.code, 400..=428) {

@@ -140,7 +140,7 @@ impl Aggregation {
     }
 
     /// Starts the registration and availability controllers, which run until `shutdown`.
-    pub(crate) fn run_with(&self, client: &Loopback, published: Published, shutdown: &Shutdown) {
+    pub(crate) fn run(&self, client: &Loopback, published: Published, shutdown: &Shutdown) {
         let owner = self.0.registry.owner();
         let (this, own) = (self.clone(), client.clone());
         owner.spawn_until("api-registration", shutdown, move || {

@@ -154,7 +154,7 @@ mod tests {
     use kijabi_kinds::catalogue;
     use serde_json::{Value, json};
 
-    use super::super::{IncludeObject, ListWriter, Shape, partial_metadata, table};
+    use super::super::{IncludeObject, Shape, partial_metadata, table};
     use super::*;
     use crate::backend::cache::Entry;
     use crate::backend::storage::Revision;
@@ -221,11 +221,9 @@ mod tests {
             let objects: Vec<Value> = entries.iter().map(|entry| entry.object()).collect();
             let whole = as_one_value(&output, &kind, &objects);
             let wanted = bytes(output.plain(StatusCode::OK, &whole)).await;
-            let made = output.send_list(&kind, &meta, Items::made(objects.clone())).await.unwrap();
+            let made = output.send_list(&kind, &meta, Items::made(objects)).await.unwrap();
             assert_eq!(made.body().size_hint().exact().is_none(), count == 20, "{output:?}");
             assert!(bytes(made).await == wanted, "{count} in {output:?}");
-            let released = output.list(&kind, &meta, ListWriter::Objects(objects)).unwrap();
-            assert!(bytes(released).await == wanted, "{count} in {output:?}");
             let cached = output.send_list(&kind, &meta, Items::cached(entries)).await.unwrap();
             let cached = bytes(cached).await;
             if output.is_verbatim(&kind) {

@@ -8,12 +8,10 @@ mod list_encoder;
 mod table;
 
 pub use accept::{Format, Negotiated, Offer, Shape};
-pub(crate) use items::{Item, Items};
+pub(crate) use items::Items;
 pub(crate) use list_encoder::ListEncoder;
 pub use list_encoder::ListMeta;
 pub use table::{IncludeObject, partial_metadata};
-
-pub use crate::compat::ListWriter;
 
 use std::borrow::Cow;
 

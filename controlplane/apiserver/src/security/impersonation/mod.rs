@@ -13,8 +13,6 @@ use crate::base::status::ApiError;
 use crate::base::user::{ANONYMOUS, AUTHENTICATED, SERVICE_ACCOUNTS, UNAUTHENTICATED, User};
 use crate::security::authz::Authorizer;
 
-pub use crate::compat::impersonate;
-
 pub(crate) const USER: &str = "impersonate-user";
 const UID: &str = "impersonate-uid";
 const GROUP: &str = "impersonate-group";
@@ -23,7 +21,7 @@ const EXTRA_PREFIX: &str = "impersonate-extra-";
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
 /// The effective user. Constrained impersonation applies only if `request` is given.
-pub(crate) async fn impersonate_for(
+pub(crate) async fn impersonate(
     authorizer: &Authorizer,
     user: User,
     headers: &mut HeaderMap,
@@ -167,7 +165,7 @@ mod tests {
         let groups = groups.iter().map(|g| (*g).to_owned()).collect();
         let user = User { name: "bob".into(), groups, ..User::default() };
         let authorizer = Authorizer::fixed(Arc::new(Fixture::default()));
-        let outcome = impersonate(&authorizer, user, &mut headers).await;
+        let outcome = impersonate(&authorizer, user, &mut headers, None).await;
         assert!(headers.is_empty(), "{headers:?}");
         outcome
     }

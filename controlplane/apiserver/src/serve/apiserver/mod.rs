@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use kijabi_common::ip::{Family, OfFamily as _};
 use kijabi_common::tasks::{self, Shutdown};
-use kijabi_model::version::Level;
 use kijabi_pki::{Pki, PkiError, PkiOptions};
 use tokio::task::JoinHandle;
 
@@ -74,33 +73,20 @@ pub struct ApiServer {
 
 impl ApiServer {
     /// Starts a server. It accepts requests at once, and `/readyz` reports when it is ready.
-    pub async fn start(config: Config) -> Result<Self, StartError> {
-        let range = config.service_cidr;
-        range.nth(1).ok_or(StartError::ServiceRange(range))?;
-        Self::start_at(config, range.into(), None).await
-    }
-
-    /// Starts a server with `ranges` in place of `config.service_cidr`, and at `level` instead of
-    /// the store's API level. A store at a lower level is raised permanently.
-    pub async fn start_at(
-        mut config: Config,
-        ranges: ServiceRanges,
-        level: Option<Level>,
-    ) -> Result<Self, StartError> {
-        fit_to_families(&mut config, ranges);
+    pub async fn start(mut config: Config) -> Result<Self, StartError> {
+        fit_to_families(&mut config);
         let listen = |source| StartError::Listen { address: config.listen, source };
         let listener = server::bind(config.listen).await.map_err(listen)?;
         let local_addr = listener.local_addr().map_err(listen)?;
-        Self::serve(&config, ranges, level, (listener, local_addr))
+        Self::serve(&config, (listener, local_addr))
     }
 
     /// Not `async`, so that its tasks are compiled in this crate and with its optimisation.
     fn serve(
         config: &Config,
-        ranges: ServiceRanges,
-        level: Option<Level>,
         (listener, local_addr): (tokio::net::TcpListener, SocketAddr),
     ) -> Result<Self, StartError> {
+        let ranges = config.service_ranges;
         let service_address = ranges.api_address();
         // The first write needs the schemas; another core reads them meanwhile.
         drop(tasks::blocking(kijabi_model::schema::types));
@@ -112,7 +98,7 @@ impl ApiServer {
         let headers = &config.authentication.request_headers;
         let tls = ServerTls::new(&certificates, &config.tls, headers)?;
         let shutdown = Shutdown::new();
-        let backend = Backend::new((config, ranges, level), &pki, &certificates, &shutdown)?;
+        let backend = Backend::new(config, &pki, &certificates, &shutdown)?;
         let reader = record_history(config, &backend, &pki, &shutdown)?;
         let has_history = reader.is_some();
         let encryption = backend.registry.client().encryption();
@@ -124,7 +110,7 @@ impl ApiServer {
             address: config.advertised(),
             port: local_addr.port(),
             service_address,
-            dns_address: None,
+            dns_address: ranges.dns_address(),
             hostname: config.hostname.clone(),
             defaults: config.cluster_defaults,
             done: bootstrapped.clone(),
@@ -134,9 +120,9 @@ impl ApiServer {
         let filters = Arc::new(filters(config, &backend, &pki, &bootstrap, &served, &shutdown)?);
         let owner = backend.registry.owner();
         owner.spawn("definitions", &shutdown, move |stop| definitions.afresh().run(stop));
-        backend.aggregation.run_with(&loopback, published(config, certificates), &shutdown);
+        backend.aggregation.run(&loopback, published(config, certificates), &shutdown);
         backend.start_controllers(&loopback, &shutdown);
-        let start = move |stop| bootstrap.clone().run_with(has_history, ranges.dns_address(), stop);
+        let start = move |stop| bootstrap.clone().run(has_history, stop);
         let bootstrapping = owner.spawn("bootstrap", &shutdown, start);
         let serving = server::spawn((listener, local_addr), tls, filters, owner, &shutdown);
         let ended = after_end(serving, bootstrapping, reader, &shutdown);
@@ -225,7 +211,7 @@ struct Backend {
 
 impl Backend {
     fn new(
-        (config, own, level): (&Config, ServiceRanges, Option<Level>),
+        config: &Config,
         pki: &Pki,
         certificates: &Certificates,
         shutdown: &Shutdown,
@@ -239,20 +225,20 @@ impl Backend {
         for (group, plural, view) in flows.views() {
             registry.keep(group, plural, view);
         }
-        let ranges = Ranges::of(own);
+        let ranges = Ranges::of(config.service_ranges);
         let (group, plural, view) = ranges.view();
         registry.keep(group, plural, view);
         let remotes = Remotes::new(certificates.proxy_client.clone());
         registry.keep(aggregation::GROUP, aggregation::PLURAL, remotes.clone());
         let aggregation = Aggregation::new(registry.clone(), remotes);
-        registry.run_at(level);
+        registry.run_at(config.level);
         let objects: Arc<dyn Objects> = registry.clone();
         let authorizer = Authorizer::new(objects.clone(), policy).with(&config.authorization)?;
         let services = Services::new(registry.client().clone(), ranges.clone(), config.node_ports);
         let pools: Vec<Arc<dyn Allocator>> = vec![Arc::new(services.clone())];
         let admission = Chain::standard(&config.admission, &objects, &authorizer, &policies, pools)
             .map_err(StartError::AdmissionPlugin)?
-            .with_families(own.all().families());
+            .with_families(config.service_ranges.all().families());
         let issuers = config.issuers();
         let issuer =
             Issuer::new(&issuers.names[0], &pki.advertised_url(), &keys).with_ca(pki.ca_pem());
@@ -264,8 +250,7 @@ impl Backend {
         bearers.prepare(registry.owner(), shutdown);
         let bearers = Arc::new(bearers);
         let proxies = settings.request_headers.clone();
-        let nodes =
-            Nodes::with_trust(registry.clone(), &certificates.nodes, config.allow_loopback_nodes)?;
+        let nodes = Nodes::new(registry.clone(), &certificates.nodes, config.allow_loopback_nodes)?;
         let usage = Usage::new(registry.clone(), nodes.clone());
         let local_nodes = usage.local_nodes();
         let resources = Arc::new(Handlers::with_identities(
@@ -410,8 +395,7 @@ fn registry(config: &Config, shutdown: &Shutdown) -> Result<Arc<Registry>, Start
     let file = config.encryption_provider_config.as_deref();
     let encryption = file.map(Encryption::read).transpose()?;
     let reloaded = encryption.clone().filter(|_| config.encryption_provider_config_reloads);
-    let client =
-        Client::connect_with(&config.etcd_endpoints, &config.etcd_tls, &config.etcd_overrides)?;
+    let client = Client::connect(&config.etcd_endpoints, &config.etcd_tls, &config.etcd_overrides)?;
     let client = client.encrypted(encryption).below(&config.etcd_prefix)?;
     let registry = Registry::new(client, shutdown.child())?;
     if let Some(encryption) = reloaded {
@@ -507,7 +491,8 @@ async fn repair_when_filled(registry: Arc<Registry>, repair: Repair, shutdown: S
 }
 
 /// With IPv6 in use, a server listens on both families. Pods reach it in the primary one.
-fn fit_to_families(config: &mut Config, ranges: ServiceRanges) {
+fn fit_to_families(config: &mut Config) {
+    let ranges = config.service_ranges;
     let advertises_ipv6 = config.advertise_address.is_some_and(|it| it.is_ipv6());
     let is_ipv6_first = ranges.api_address().family() == Family::V6;
     let is_chosen = config.advertise_address.is_some_and(|it| !it.is_unspecified());

@@ -253,8 +253,7 @@ impl Filters {
             request.warnings.caller().impersonator = Some(user.name.clone());
         }
         let own = audit_context.record.as_ref().map(|_| user.clone());
-        let user =
-            impersonation::impersonate_for(&self.authorizer, user, headers, Some(info)).await?;
+        let user = impersonation::impersonate(&self.authorizer, user, headers, Some(info)).await?;
         if let Some(record) = audit_context.record.as_mut().filter(|_| own.as_ref() != Some(&user))
         {
             record.impersonated(&user);
