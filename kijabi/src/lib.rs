@@ -24,8 +24,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// Runs the program. It is public only for `bin/kijabi.rs`, and is no stable interface.
-#[doc(hidden)]
+/// Runs the program.
 pub fn main(commit: &'static str) -> ExitCode {
     process::COMMIT.get_or_init(|| commit);
     kijabi_store::runtime::prepare_process();

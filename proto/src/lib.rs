@@ -27,15 +27,11 @@ pub mod health {
     tonic::include_proto!("grpc.health.v1");
 }
 pub mod kijabi {
-    /// Public only for the workspace's own crates, and no stable interface.
-    #[doc(hidden)]
     pub mod standby {
         pub mod v1 {
             tonic::include_proto!("kijabi.standby.v1");
         }
     }
-    /// Public only for the workspace's own crates, and no stable interface.
-    #[doc(hidden)]
     pub mod usage {
         pub mod v1 {
             tonic::include_proto!("kijabi.usage.v1");
@@ -53,10 +49,8 @@ pub mod kijabi {
     }
 }
 pub use kijabi::peer::v1 as peer;
-#[doc(hidden)]
 pub use kijabi::standby::v1 as standby;
 pub use kijabi::store::v1 as command;
-#[doc(hidden)]
 pub use kijabi::usage::v1 as usage;
 
 mod secret;

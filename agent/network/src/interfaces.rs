@@ -10,7 +10,6 @@ use crate::links::{Change, Links, Setting, apply};
 
 /// An address of global scope.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Global {
     /// Its interface.
     pub device: String,

@@ -12,7 +12,6 @@ const PROVIDED_ADDRESS: &str = "alpha.kubernetes.io/provided-node-ip";
 /// A node's cloud provider settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Cloud {
     /// Whether a cloud controller manager initializes the Node and keeps its addresses.
     pub external_provider: bool,

@@ -4,7 +4,9 @@ use anyhow::anyhow;
 use plotters::prelude::*;
 
 const SIZE: (u32, u32) = (720, 420);
+/// The colour of the peer's figures.
 pub const PEER: RGBColor = RGBColor(90, 90, 90);
+/// The colour of Kijabi's figures.
 pub const OURS: RGBColor = RGBColor(0, 110, 200);
 
 pub(crate) struct Line<'a> {

@@ -19,6 +19,7 @@ pub struct Line {
     command: Command,
 }
 
+/// The commands that need no Kubernetes.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
     /// Measure puts, gets and watches beside an etcd, or of two running stores; takes a few minutes.
@@ -28,6 +29,7 @@ pub enum Command {
     /// Compare two results of the suite. Fails if a figure is worse by more than the noise.
     Diff(suite::Diff),
     #[command(flatten)]
+    #[expect(missing_docs, reason = "clap takes no comment on a flattened variant")]
     Load(Workload),
     /// Run the loads on an etcd and on our store in turns, and write a report.
     Compare(Box<Compare>),

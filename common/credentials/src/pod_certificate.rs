@@ -7,7 +7,6 @@ use x509_parser::public_key::PublicKey;
 
 /// The type of a public key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum KeyType {
     /// Ed25519.
     Ed25519,
@@ -21,7 +20,6 @@ pub enum KeyType {
 
 /// A PKCS#10 request of which only the key is used.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct StubRequest {
     /// The SubjectPublicKeyInfo.
     pub public_key: Vec<u8>,
@@ -57,7 +55,6 @@ impl StubRequest {
 
 /// A PEM block.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Block<'a> {
     /// What follows `BEGIN`.
     pub label: &'a str,
@@ -92,7 +89,6 @@ pub fn blocks(pem: &str) -> Vec<Block<'_>> {
 
 /// Parts of an X.509 certificate.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Certificate {
     /// The SubjectPublicKeyInfo.
     pub public_key: Vec<u8>,

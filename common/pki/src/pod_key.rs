@@ -22,7 +22,6 @@ const ED25519: &[u64] = &[1, 3, 101, 112];
 const ED25519_HEAD: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
 /// A new key.
-#[non_exhaustive]
 pub struct PodKey {
     /// PKCS#8 in PEM.
     pub pem: String,

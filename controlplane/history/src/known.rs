@@ -6,7 +6,6 @@ use crate::{Error, Found, History, ObjectId, Query, State, keys};
 
 /// An object that exists or has recorded changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Known {
     /// The object's identity.
     pub id: ObjectId,

@@ -30,11 +30,11 @@ pub(crate) struct PluginFlags {
 
 impl PluginFlags {
     pub(crate) fn cloud(&self) -> Cloud {
-        let mut cloud = Cloud::default();
-        cloud.external_provider = self.cloud_provider.is_some();
-        cloud.provider_id.clone_from(&self.provider_id);
-        cloud.external_ip = self.node_external_ip;
-        cloud
+        Cloud {
+            external_provider: self.cloud_provider.is_some(),
+            provider_id: self.provider_id.clone(),
+            external_ip: self.node_external_ip,
+        }
     }
 
     pub(crate) fn cni(&self) -> Option<ExternalCni> {

@@ -26,7 +26,6 @@ const DEVICE_ERRORS: [Errno; 8] = [
 
 /// What an error implies about the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Kind {
     /// A file is corrupt, truncated or missing.
     Corrupt,

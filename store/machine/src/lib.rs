@@ -19,7 +19,6 @@ mod meta;
 mod mvcc;
 mod outcome;
 mod quota;
-#[doc(hidden)]
 pub mod standby;
 pub mod state;
 mod sync;
@@ -31,7 +30,6 @@ pub use auth::{Auth, AuthError, AuthEvent, Caller, PasswordHash, auth_rows};
 pub use error::Error;
 pub use id::LeaseId;
 pub use machine::{Machine, Settings};
-#[doc(hidden)]
 pub use mvcc::KeySize;
 pub use mvcc::{
     History, HistoryLimit, KeyRange, PreviousPlan, RangePlan, Row, is_record_head, read_history,

@@ -161,7 +161,6 @@ impl Machine {
     }
 
     /// Visits the keys from `from` on in their order, deleted ones too, until `visit` breaks.
-    #[doc(hidden)]
     pub fn visit_sizes(
         &self,
         from: &[u8],

@@ -7,18 +7,15 @@ pub mod backup;
 mod base;
 mod cluster;
 pub mod config;
-#[doc(hidden)]
 pub mod fuzz;
 mod hub;
 mod maintenance;
 mod member;
-#[doc(hidden)]
 pub mod microbench;
 mod replication;
 mod security;
 mod serve;
 mod service;
-#[doc(hidden)]
 pub mod standby;
 mod store;
 mod telemetry;
@@ -33,5 +30,4 @@ pub use member::{Member, StartError, Troubles, Vitals};
 pub use member::{embed, memory, notify, takeover};
 pub use serve::front;
 pub use telemetry::logging;
-#[doc(hidden)]
 pub use telemetry::usage;

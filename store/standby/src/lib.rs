@@ -19,7 +19,6 @@ use std::sync::Arc;
 use kijabi_server::config::Options;
 use kijabi_server::{Config, Member, StartError};
 
-#[doc(hidden)]
 pub use self::state::State;
 
 /// Starts a member, which belongs to a standby if `options` name a source.

@@ -7,7 +7,6 @@ const LAG_MS_MAX: u64 = 10_000;
 
 /// What a store is doing, as its leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum State {
     /// It is no standby, or has been promoted.
     Primary,

@@ -37,7 +37,6 @@ const INTERVAL: Duration = Duration::from_millis(200);
 
 /// What came of a schedule.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Outcome {
     /// The counts and the verdict.
     pub report: Report,

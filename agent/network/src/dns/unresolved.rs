@@ -23,7 +23,6 @@ const SEARCH_TIME: Duration = Duration::from_secs(3);
 
 /// A name that did not resolve.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct FailedLookup {
     /// Who asked.
     pub client: IpAddr,

@@ -99,9 +99,10 @@ impl Common {
 /// The options of all loads, with etcdctl's flags replacing their equivalents in [`Common`].
 /// `Common` reads no environment variables, so those do not affect the stores that a run starts.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Shared {
+    /// What all loads share.
     pub common: Common,
+    /// How the store is reached.
     pub store: StoreFlags,
 }
 

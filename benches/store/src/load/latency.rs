@@ -42,6 +42,7 @@ impl Default for Latencies {
 }
 
 impl Latencies {
+    /// Without any measurement.
     pub fn new() -> Self {
         let shard = || Mutex::new(Histogram::new_with_max(MICROS_MAX, 3).expect("valid bounds"));
         Self { shards: (0..SHARDS).map(|_| shard()).collect() }

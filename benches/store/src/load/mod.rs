@@ -7,21 +7,16 @@ mod budget;
 mod dial;
 mod driver;
 pub(crate) mod guest;
-#[doc(hidden)]
 pub mod latency;
-#[doc(hidden)]
 pub mod limits;
 pub(crate) mod maintenance;
 mod pacer;
 pub(crate) mod probe;
 mod progress;
 pub mod report;
-#[doc(hidden)]
 pub mod scenario;
 mod session;
-#[doc(hidden)]
 pub mod unused_flags;
-#[doc(hidden)]
 pub mod usage;
 mod wire;
 mod worker;
@@ -39,7 +34,6 @@ pub use args::{Bench, Common, Workload};
 pub use report::Report;
 
 /// Runs a load with the credentials and timeouts of `store`, and prints its report.
-#[doc(hidden)]
 pub async fn run_single(bench: &Bench, store: &StoreFlags) -> anyhow::Result<()> {
     unused_flags::warn(bench.workload.name(), |flag| unused_flags::applies(&bench.workload, flag));
     let common = &bench.common;

@@ -119,6 +119,7 @@ fn defaults<T: clap::Args>() -> Result<T, clap::Error> {
     T::from_arg_matches(&T::augment_args(clap::Command::new("")).try_get_matches_from([""])?)
 }
 
+/// A part of the suite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Section {
     /// Puts, watches, and latency against offered load, beside etcd.
@@ -184,10 +185,13 @@ pub(crate) fn without_kubernetes(suite: clap::Command) -> clap::Command {
 
 /// A run of the suite.
 pub struct Run<'a> {
+    /// Its flags.
     pub options: &'a Options,
     common: &'a Common,
     kubernetes: Option<&'static dyn Kubernetes>,
+    /// The `kijabi` to measure.
     pub program: PathBuf,
+    /// The earlier release to compare with.
     pub previous: Option<PathBuf>,
     /// For the servers' data.
     pub data: TempDir,

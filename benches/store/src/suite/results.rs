@@ -33,9 +33,12 @@ pub(super) struct Results {
     pub(super) figures: Vec<Figure>,
 }
 
+/// Whose turn it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Side {
+    /// Kijabi's.
     Ours,
+    /// That of the program to compare with.
     Peer,
 }
 
@@ -57,15 +60,21 @@ pub(super) struct Meaning {
     pub(super) metric: Option<Metric>,
 }
 
+/// What a figure of the summary says of its load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Metric {
+    /// Operations a second.
     Rate,
+    /// CPU time.
     Cpu,
+    /// The time until an answer.
     Latency,
+    /// Resident memory.
     Memory,
     /// The factor by which CPU time grows with ten times the size.
     Growth,
+    /// What was lost.
     Lost,
     /// Space on the disk, or bytes written to it.
     Disk,
@@ -102,11 +111,13 @@ impl Sample {
         self
     }
 
+    /// A value for which higher is better.
     pub fn rate(name: impl Into<String>, value: f64, is_generator_bound: bool) -> Self {
         let meaning = Meaning { name: name.into(), higher_is_better: true, ..Meaning::default() };
         Self { meaning, value, is_generator_bound }
     }
 
+    /// A value for which lower is better.
     pub fn cost(name: impl Into<String>, value: f64) -> Self {
         let meaning = Meaning { name: name.into(), ..Meaning::default() };
         Self { meaning, value, is_generator_bound: false }

@@ -115,7 +115,6 @@ impl ResolvesServerCert for ServingCertificates {
 }
 
 /// An error if a server would not start with these `--tls-cipher-suites`.
-#[doc(hidden)]
 pub fn check_cipher_suites(names: &[String]) -> Result<(), TlsError> {
     provider(names).map(drop)
 }

@@ -11,7 +11,6 @@ pub use fields::{drop_fields, level_needed};
 
 /// A row of the table.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Gate {
     /// Kubernetes' name.
     pub name: &'static str,

@@ -10,7 +10,6 @@ use super::plain;
 
 /// Which parts of a value stay text. For a list, it applies to each item.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum Fold {
     /// The whole value.
     Text,

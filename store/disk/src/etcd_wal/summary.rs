@@ -23,7 +23,6 @@ pub struct Position {
 
 /// The result of one pass over a WAL.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Summary {
     /// The member's current term, which failed elections also raise.
     pub term: u64,

@@ -10,7 +10,6 @@ use super::sizing::SIZES;
 
 /// Upper estimates in bytes. They assume that nothing can be compressed.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct WorkSpace {
     /// For a flush of the memtables.
     pub flush: u64,

@@ -143,7 +143,6 @@ impl Auth {
 
     /// What the tokens must learn when `new` replaces this store without the changes in between. A
     /// user that was deleted and added again has another salt.
-    #[doc(hidden)]
     pub fn events_until(&self, new: &Self) -> Vec<AuthEvent> {
         let is_changed = |(name, old): &(&String, &Account)| {
             new.users.get(*name).is_none_or(|it| it.user.password != old.user.password)

@@ -74,7 +74,6 @@ impl Taking {
 
     /// The compacted revision. A finished compaction was also scheduled, in whatever order etcd wrote
     /// the two.
-    #[doc(hidden)]
     pub fn compacted(&self) -> Option<i64> {
         self.scheduled.max(self.finished)
     }

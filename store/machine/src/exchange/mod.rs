@@ -106,9 +106,9 @@ impl ExchangeError {
 
 const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 const TERM: &[u8] = b"term";
-#[doc(hidden)]
+/// etcd's key for the revision of the last compaction that began.
 pub const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
-#[doc(hidden)]
+/// etcd's key for the revision of the last compaction that ended.
 pub const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 const STORAGE_VERSION: &[u8] = b"storageVersion";
 const CONF_STATE: &[u8] = b"confState";

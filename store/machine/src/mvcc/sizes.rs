@@ -12,7 +12,6 @@ use super::store::Mvcc;
 
 /// What one key takes.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct KeySize {
     /// The length of the key and its value, unless it is deleted.
     pub bytes: Option<u64>,

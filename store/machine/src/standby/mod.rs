@@ -53,7 +53,6 @@ pub fn allows_readers(change: &Change) -> bool {
     matches!(change, Change::Revisions(_) | Change::Stage(_) | Change::Leases(_))
 }
 
-#[doc(hidden)]
 impl Machine {
     /// The record of a store that is or was a standby or fenced.
     pub fn standby(&self) -> Option<&Arc<Record>> {

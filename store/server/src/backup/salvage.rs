@@ -37,7 +37,6 @@ const BLIND_LOOKUPS_MAX: usize = 10_000;
 
 /// A snapshot of a damaged member, without its history.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Salvaged {
     /// The file.
     pub saved: Saved,

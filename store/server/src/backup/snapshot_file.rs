@@ -101,7 +101,6 @@ impl SnapshotFile {
     }
 
     /// Visits a bucket's rows in order until `visit` breaks. A missing bucket counts as empty.
-    #[doc(hidden)]
     pub fn scan(
         &self,
         bucket: Bucket,

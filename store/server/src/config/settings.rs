@@ -22,7 +22,6 @@ pub struct Options {
 
 /// The source of a standby (`--standby-*`).
 #[derive(Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StandbySource {
     /// Its client endpoints. Empty = this is no standby.
     pub endpoints: Vec<String>,

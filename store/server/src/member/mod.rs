@@ -65,7 +65,6 @@ pub struct Vitals {
 
 /// What is wrong with a member's storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Troubles {
     /// Its data is damaged, or it is being repaired.
     pub is_damaged: bool,
@@ -93,7 +92,6 @@ impl Member {
     }
 
     /// Starts a member of a standby. Programs call `kijabi_standby::start` instead.
-    #[doc(hidden)]
     pub async fn start_standby(
         config: Config,
         options: Options,

@@ -29,15 +29,20 @@ const GRACE: Duration = Duration::from_secs(120);
 /// What the clients of a kube-apiserver do with ConfigMaps.
 #[derive(Clone, Copy)]
 pub enum Verb {
+    /// Creates an object and deletes it.
     CreateAndDelete,
+    /// Changes an object.
     Update,
+    /// Reads an object.
     Get,
 }
 
 /// A running kube-apiserver, and the load for it. This crate has no Kubernetes client.
 #[derive(Clone)]
 pub struct ApiServer {
+    /// Its administrator's kubeconfig.
     pub kubeconfig: PathBuf,
+    /// Measures one verb with that kubeconfig.
     pub load: for<'a> fn(&'a Target, &'a Path, Verb) -> LocalBoxFuture<'a, Measured>,
 }
 
@@ -74,6 +79,7 @@ pub struct Measurement {
     pub(crate) is_generator_bound: bool,
 }
 
+/// A load's figures, or why there are none.
 pub type Measured = anyhow::Result<Measurement>;
 
 impl Measurement {

@@ -23,6 +23,7 @@ use crate::servers::{Cluster, Program, Settings};
 /// The fraction of the peak that `{rate}` stands for.
 const SHARE_OF_PEAK: f64 = 0.7;
 
+/// Runs `bench compare`, and writes its report.
 pub async fn compare(args: &Compare) -> anyhow::Result<()> {
     let version = super::peers::required_etcd(&args.etcd).await?;
     // A bare name is looked up in PATH.

@@ -164,6 +164,8 @@ fn requested_key(spec: &Value) -> Result<Vec<u8>, FieldError> {
             &format!("{bits}-bit modulus"),
             "RSA keys must have modulus size 3072 or 4096",
         )),
-        _ => Err(invalid("unknown public key type; supported types are Ed25519, ECDSA, and RSA")),
+        KeyType::Other => {
+            Err(invalid("unknown public key type; supported types are Ed25519, ECDSA, and RSA"))
+        }
     }
 }
