@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-pub use kijabi_faults::client::{Client, WatchStream};
-pub use kijabi_test_ports::free_port;
+use kijabi_faults::client::Client;
+use kijabi_test_ports::free_port;
 use tempfile::TempDir;
 use tonic::transport::Channel;
 

@@ -5,5 +5,3 @@ pub mod etcd;
 pub mod faults;
 pub mod poll;
 pub mod process;
-
-pub use kijabi_faults::linear;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Event, ObjectReference, Pod};
 use kijabi_client::events;
-pub use kijabi_client::events::EventType;
+pub(crate) use kijabi_client::events::EventType;
 use kijabi_common::tasks::Shutdown;
 use serde_json::Value;
 

@@ -2,11 +2,6 @@
 
 use std::time::Duration;
 
-pub use kijabi_network::limits::{
-    AFFINITY_CLIENTS_MAX, AFFINITY_TIMEOUTS_MAX, DNS_CACHED_BYTES, DNS_CACHED_MAX,
-    DNS_CACHED_SECONDS, DNS_CONNECTIONS_MAX, DNS_WAITING_MAX, HEALTH_CONNECTIONS_MAX,
-};
-
 /// Pods a node takes (the kubelet's `maxPods`).
 pub const PODS_MAX: u32 = 110;
 /// How often the runtime is listed for changes (the kubelet's PLEG period).

@@ -11,8 +11,9 @@ use std::time::Duration;
 use kijabi_common::ip::{self, Dual, Family, IpNet, OfFamily as _};
 use kijabi_kinds::kind::Kind;
 use kijabi_model::version::Level;
+use kijabi_store_client::TlsFiles;
 
-use crate::backend::storage::{StoreOverride, StoreTls};
+use crate::backend::storage::StoreOverride;
 use crate::history::HistoryConfig;
 use crate::security::admission::AdmissionConfig;
 use crate::security::audit::AuditConfig;
@@ -46,7 +47,7 @@ pub struct Config {
     /// Resources that are kept in other stores.
     pub etcd_overrides: Vec<StoreOverride>,
     /// TLS files for all stores.
-    pub etcd_tls: StoreTls,
+    pub etcd_tls: TlsFiles,
     /// The folder of certificates and keys; created at the first start.
     pub pki_dir: PathBuf,
     /// The addresses of services.
@@ -119,7 +120,7 @@ impl Default for Config {
             advertise_address: None,
             etcd_endpoints: vec!["http://127.0.0.1:2379".into()],
             etcd_overrides: Vec::new(),
-            etcd_tls: StoreTls::default(),
+            etcd_tls: TlsFiles::default(),
             pki_dir: PathBuf::from("/etc/kubernetes/pki"),
             service_ranges: ServiceRanges(IpNet::new_assert([10, 96, 0, 0].into(), 16).into()),
             level: None,

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node as ApiNode, Taint};
 use kijabi_client::node_selector::Labels;
-pub use kijabi_model::well_known::HOSTNAME as HOSTNAME_LABEL;
 
 use crate::pod::{HostPort, PodInfo};
 use crate::resources::Resources;

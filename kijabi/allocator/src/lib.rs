@@ -11,7 +11,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use kijabi_common::clock::{self, Instant};
-pub use mimalloc::MiMalloc;
+use mimalloc::MiMalloc;
 
 pub use crate::count::live_bytes;
 

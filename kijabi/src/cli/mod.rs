@@ -474,7 +474,7 @@ pub(crate) struct Agent {
     pub(crate) hollow_watches: bool,
 }
 
-/// A duration in Go's notation. Forms such as `2min` stay valid, because a release accepted them.
+/// A duration in Go's notation. Forms such as `2min` stay valid: `machine.yaml` stores the text.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let released = || Duration::try_from(text.parse::<SignedDuration>().ok()?).ok();
     kijabi_duration::parse(text).or_else(|error| released().ok_or(error.to_string()))

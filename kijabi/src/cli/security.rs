@@ -9,7 +9,8 @@ use kijabi_apiserver::admission::AdmissionConfig;
 use kijabi_apiserver::audit::AuditConfig;
 use kijabi_apiserver::authn::front_proxy::RequestHeaders;
 use kijabi_apiserver::authn::{AuthenticationConfig, Oidc};
-use kijabi_apiserver::storage::{StoreOverride, StoreTls};
+use kijabi_apiserver::storage::StoreOverride;
+use kijabi_store_client::TlsFiles;
 
 /// How an API server knows users, and what it keeps of them.
 #[derive(Args, Debug)]
@@ -224,7 +225,7 @@ impl SecurityFlags {
             },
             history: self.history.apply(&config.history),
             etcd_overrides: self.etcd_servers_overrides.clone(),
-            etcd_tls: StoreTls {
+            etcd_tls: TlsFiles {
                 ca_file: self.etcd_cafile.clone(),
                 identity_files: self.etcd_certfile.clone().zip(self.etcd_keyfile.clone()),
             },

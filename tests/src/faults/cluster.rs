@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kijabi_common::clock;
-use kijabi_faults::client::{self, connect};
+use kijabi_faults::client::{self, Client, connect};
+use kijabi_faults::oracle::Conditions;
+use kijabi_test_ports::free_port;
 use tempfile::TempDir;
 
 use super::host::{self, Host, names};
-use super::oracle::Conditions;
 use super::proxy::{self, Links};
-use crate::etcd::{Client, free_port};
 use crate::process::{self, kijabi};
 
 const CONNECT_LIMIT: Duration = Duration::from_millis(500);

@@ -10,5 +10,4 @@ mod proxy;
 mod run;
 
 pub use cluster::{Cluster, Program as ClusterProgram};
-pub use kijabi_faults::{Load, Outcome, Report, oracle, schedule};
 pub use run::{Plan, run, run_schedule};

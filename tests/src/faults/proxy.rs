@@ -15,13 +15,12 @@ use std::time::Duration;
 
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_common::{clock, rng};
+use kijabi_faults::oracle::{Conditions, Member};
+use kijabi_faults::schedule::{Link, Names};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
-
-use super::oracle::{Conditions, Member};
-use super::schedule::{Link, Names};
 
 /// Bytes that are read at once.
 const CHUNK_BYTES: usize = 64 << 10;

@@ -6,7 +6,8 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use etcd_client::{Client, Compare, CompareOp, GetOptions, PutOptions, Txn, TxnOp};
-use kijabi_tests::etcd::{Kind, Member, free_port};
+use kijabi_test_ports::free_port;
+use kijabi_tests::etcd::{Kind, Member};
 use kijabi_tests::poll;
 use kijabi_tests::process::{Program, kijabi, run, succeed};
 use tempfile::TempDir;

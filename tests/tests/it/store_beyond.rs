@@ -2,11 +2,12 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use bytes::Bytes;
+use kijabi_faults::client::Client;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::auth_client::AuthClient;
 use kijabi_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
-use kijabi_tests::etcd::{Client, Kind, Member};
+use kijabi_tests::etcd::{Kind, Member};
 use tonic::{Code, Status};
 
 /// Keys, of a size that makes a stream of several messages.

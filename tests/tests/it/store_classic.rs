@@ -11,9 +11,10 @@ use std::time::Duration;
 use etcd_client::{Client, EventType, GetOptions, WatchOptions};
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_common::{clock, rng};
+use kijabi_faults::client::WatchStream;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
-use kijabi_tests::etcd::{Kind, Member, WatchStream};
+use kijabi_tests::etcd::{Kind, Member};
 use kijabi_tests::faults::{Cluster, ClusterProgram};
 
 const LIMIT: Duration = Duration::from_secs(40);

@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kijabi_faults::client::Client;
 use kijabi_proto::etcdserverpb::PutRequest;
-use kijabi_tests::etcd::Client;
 use kijabi_tests::faults::{Cluster, ClusterProgram};
 
 /// So long a silent leader is waited for (and a part of it for the first one).

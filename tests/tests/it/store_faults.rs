@@ -10,8 +10,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, fs};
 
-use kijabi_tests::faults::schedule::Schedule;
-use kijabi_tests::faults::{ClusterProgram, Load, Plan, Report, run, run_schedule};
+use kijabi_faults::schedule::Schedule;
+use kijabi_faults::{Load, Report};
+use kijabi_tests::faults::{ClusterProgram, Plan, run, run_schedule};
 
 /// How long faults go on.
 const SPAN: Duration = Duration::from_secs(20);

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kijabi_common::tasks;
+use kijabi_faults::client::Client;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::auth_client::AuthClient;
 use kijabi_proto::etcdserverpb::kv_client::KvClient;
 use kijabi_proto::etcdserverpb::request_op::Request as Op;
 use kijabi_proto::etcdserverpb::watch_client::WatchClient;
 use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
-use kijabi_tests::etcd::{Client, Kind, Member};
+use kijabi_tests::etcd::{Kind, Member};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kijabi_common::clock;
+use kijabi_faults::client::Client;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::request_op::Request as Op;
 use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
-use kijabi_tests::etcd::{Client, Kind, Member};
+use kijabi_tests::etcd::{Kind, Member};
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::{Code, Status};
@@ -234,7 +235,7 @@ async fn a_client_that_never_reads_holds_nobody_up() {
     for at in 0..400 {
         client.kv().put(put(&format!("k{}", at % 10), value.clone())).await.unwrap();
     }
-    let count = async |stream: &mut kijabi_tests::etcd::WatchStream| {
+    let count = async |stream: &mut kijabi_faults::client::WatchStream| {
         let mut revisions = Vec::new();
         while revisions.len() < 400 {
             let response = stream.next().await.unwrap();

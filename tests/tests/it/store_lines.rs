@@ -5,7 +5,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use kijabi_tests::etcd::{Kind, Member, free_port};
+use kijabi_test_ports::free_port;
+use kijabi_tests::etcd::{Kind, Member};
 use kijabi_tests::poll;
 use kijabi_tests::process::{self, Program, succeed};
 use serde_json::Value;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use kijabi_tests::etcd::free_port;
+use kijabi_test_ports::free_port;
 use kijabi_tests::poll;
 use kijabi_tests::process::{self, Program, kijabi, succeed};
 use rcgen::{

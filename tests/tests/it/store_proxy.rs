@@ -215,7 +215,7 @@ async fn a_watch_stream_is_as_a_members() {
     let proxy = Proxy::start("grpc-proxy", &member.endpoint(), &[]);
     let endpoint = tonic::transport::Channel::from_shared(format!("http://{}", proxy.address));
     let channel = endpoint.unwrap().connect().await.unwrap();
-    let client = kijabi_tests::etcd::Client::new(channel);
+    let client = kijabi_faults::client::Client::new(channel);
     let mut stream = client.watch(&[create(0, "a"), create(7, "b"), create(7, "c")]).await.unwrap();
     let mut told = Vec::new();
     for _ in 0..3 {
@@ -395,7 +395,7 @@ fn certificate(folder: &Path, name: &str) -> [String; 2] {
 fn both_sides_may_have_tls() {
     let folder = tempfile::tempdir().unwrap();
     let [cert, key] = certificate(folder.path(), "member");
-    let port = kijabi_tests::etcd::free_port();
+    let port = kijabi_test_ports::free_port();
     let url = format!("https://127.0.0.1:{port}");
     let flags = [
         &format!("--listen-client-urls={url}"),

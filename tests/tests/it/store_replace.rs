@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kijabi_common::{clock, tasks};
+use kijabi_faults::client::Client;
 use kijabi_proto::etcdserverpb as pb;
-use kijabi_tests::etcd::Client;
 use kijabi_tests::faults::{Cluster, ClusterProgram};
 use kijabi_tests::process::succeed;
 

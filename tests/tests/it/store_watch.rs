@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kijabi_common::tasks;
+use kijabi_faults::client::Client;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::request_op::Request as Op;
 use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
 use kijabi_proto::mvccpb::Event;
-use kijabi_tests::etcd::{Client, Kind, Member};
+use kijabi_tests::etcd::{Kind, Member};
 use tonic::transport::Channel;
 
 use crate::store_proxy::Proxy;

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use kijabi_common::backoff;
-pub use kijabi_duration::format as go_duration;
+pub(crate) use kijabi_duration::format as go_duration;
 
 use crate::limits::{BACKOFF_FIRST, BACKOFF_MAX, BACKOFF_RESET_AFTER};
 

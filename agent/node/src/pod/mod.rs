@@ -54,7 +54,6 @@ pub(crate) use self::dispatch::run_gated;
 pub use self::resize::Actuated;
 use crate::api::ObjectSource;
 use crate::downward::DownwardContext;
-pub use crate::ephemeral;
 use crate::events::Recorder;
 use crate::kill_requests::Orders;
 use crate::node::host::Host;

@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container as ApiContainer, Pod};
-pub use kijabi_client::pods::has_ended;
+pub(crate) use kijabi_client::pods::has_ended;
 
 use super::backoff::{Millis, go_duration, left};
-use super::ephemeral::ephemeral_containers;
 use super::{Local, Waiting};
+use crate::ephemeral::ephemeral_containers;
 use crate::pod_spec::{app_containers, init_containers, is_sidecar};
 use crate::runtime::{Container, Observed, RunState, Sandbox};
 

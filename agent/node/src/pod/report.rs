@@ -11,12 +11,12 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kijabi_common::clock::{self, Instant};
 use tokio::sync::watch;
 
-use super::ephemeral::ephemeral_containers;
 use super::plan::View;
 use super::status::{self, Context};
 use super::status_writer::StatusWriter;
 use super::update::Update;
 use super::{Shared, Waiting};
+use crate::ephemeral::ephemeral_containers;
 use crate::events::EventType;
 use crate::limits::{
     TERMINATION_LOG_BYTES, TERMINATION_LOG_LINES, TERMINATION_MESSAGE_BYTES,

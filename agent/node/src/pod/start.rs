@@ -5,7 +5,8 @@ use std::error::Error;
 use k8s_openapi::api::core::v1::{Container as ApiContainer, Pod};
 
 use super::launcher::Launcher;
-use super::{PodError, Shared, ephemeral, files, spec};
+use super::{PodError, Shared, files, spec};
+use crate::ephemeral;
 use crate::events::EventType;
 use crate::image::pause;
 use crate::pod_logs::VAR_LOG;

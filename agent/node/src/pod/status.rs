@@ -11,9 +11,9 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::jiff::Timestamp;
 
-use super::ephemeral::ephemeral_containers;
 use super::plan::{Policy, View, current_sandbox, runs_again};
 use super::{Waiting, resources};
+use crate::ephemeral::ephemeral_containers;
 use crate::node::addresses;
 use crate::pod_manager::reported::Reported;
 use crate::pod_spec::{app_containers, init_containers, is_sidecar};

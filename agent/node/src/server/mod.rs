@@ -38,11 +38,10 @@ pub use self::admin::AdminHandler;
 use self::auth::Auth;
 pub(crate) use self::rotation::rotate_logs;
 use self::slots::{Connection, Slots};
+use crate::ephemeral::ephemeral_containers;
 use crate::limits::{HANDSHAKE_MAX, HEADER_MAX};
-pub use crate::log_file as logs;
-use crate::log_file::LogOptions;
+use crate::log_file::{self, LogOptions};
 use crate::pod::Shared;
-use crate::pod::ephemeral::ephemeral_containers;
 use crate::pod_spec::{app_containers, init_containers};
 use crate::runtime::{Container, Observed, RunState};
 use crate::{Error, ServerConfig, components, time};
@@ -375,7 +374,7 @@ fn stream_log<E: Future<Output = bool> + Send>(
 ) -> Response<Body> {
     let (sender, pieces) = mpsc::channel(LOG_CHUNKS_MAX);
     kijabi_common::tasks::spawn("log-reader", async move {
-        if let Err(error) = logs::read(path.clone(), options, sender, ended).await {
+        if let Err(error) = log_file::read(path.clone(), options, sender, ended).await {
             tracing::debug!(path = %path.display(), %error, "a log could not be read");
         }
     });

@@ -13,9 +13,9 @@ use kijabi_net::conversation as net;
 use tokio::net::TcpStream;
 
 use super::{Body, text};
+use crate::ephemeral::ephemeral_containers;
 use crate::limits::{HANDSHAKE_MAX, STREAM_REFUSAL_BYTES_MAX};
 use crate::pod::Shared;
-use crate::pod::ephemeral::ephemeral_containers;
 use crate::pod_spec::{app_containers, init_containers};
 use crate::runtime::stream::{self, Streams};
 use crate::runtime::{Observed, RunState, RuntimeError};

@@ -1,10 +1,11 @@
 //! Compares the incremental counts with a full recount, and bounds the scans in a large cluster.
 
+use kijabi_model::well_known::HOSTNAME;
 use serde_json::{Value, json};
 
 use super::*;
 use crate::cluster::Cluster;
-use crate::node::{HOSTNAME_LABEL, ZONE_LABEL};
+use crate::node::ZONE_LABEL;
 use crate::testing::{World, node, pod, pod_object};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
@@ -106,11 +107,11 @@ fn replica(world: &mut World, app: usize) -> Arc<PodInfo> {
     };
     let mut spec = match app % 5 {
         0 => json!({}),
-        1 => json!({"topologySpreadConstraints": [by(HOSTNAME_LABEL), by(ZONE_LABEL)]}),
-        2 => json!({"affinity": {"podAntiAffinity": {REQUIRED: [by(HOSTNAME_LABEL)]}}}),
+        1 => json!({"topologySpreadConstraints": [by(HOSTNAME), by(ZONE_LABEL)]}),
+        2 => json!({"affinity": {"podAntiAffinity": {REQUIRED: [by(HOSTNAME)]}}}),
         3 => json!({"affinity": {"podAffinity": {REQUIRED: [by(ZONE_LABEL)]}}}),
         _ => json!({"affinity": {"podAntiAffinity": {PREFERRED: [
-            {"weight": 9, "podAffinityTerm": by(HOSTNAME_LABEL)}]}}}),
+            {"weight": 9, "podAffinityTerm": by(HOSTNAME)}]}}}),
     };
     (spec["labels"], spec["owner"]) = (labels, json!(app.to_string()));
     pod("p", spec)
@@ -119,8 +120,7 @@ fn replica(world: &mut World, app: usize) -> Arc<PodInfo> {
 #[test]
 fn among_30000_pods_on_5000_nodes_only_the_neighbours_of_a_group_are_scanned_once() {
     let host = |number: usize, cordoned: bool| {
-        let labels =
-            json!({HOSTNAME_LABEL: number.to_string(), ZONE_LABEL: (number % 3).to_string()});
+        let labels = json!({HOSTNAME: number.to_string(), ZONE_LABEL: (number % 3).to_string()});
         node(&number.to_string(), json!({"labels": labels, "unschedulable": cordoned}))
     };
     let mut world = World::of(&(0..5_000).map(|number| host(number, false)).collect::<Vec<_>>());

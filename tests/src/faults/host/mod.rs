@@ -10,8 +10,9 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::oracle::Member;
-use super::schedule::Disk;
+use kijabi_faults::oracle::Member;
+use kijabi_faults::schedule::Disk;
+
 use crate::process::succeed;
 
 /// Offsets in the `Control` of `control.h`, and its size.

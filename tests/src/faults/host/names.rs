@@ -8,10 +8,10 @@ use std::time::Duration;
 use hickory_proto::op::{Message, OpCode, ResponseCode};
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{RData, Record, RecordType};
+use kijabi_faults::schedule::Names;
 use tokio::net::UdpSocket;
 
 use crate::faults::proxy::Links;
-use crate::faults::schedule::Names;
 
 /// The host in a member's peer URL.
 pub(in crate::faults) fn name(member: usize) -> String {

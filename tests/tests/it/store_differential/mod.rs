@@ -11,13 +11,14 @@ mod cases;
 use std::fmt::Debug;
 use std::time::Duration;
 
+use kijabi_faults::client::Client;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::ResponseHeader;
 use kijabi_proto::etcdserverpb::response_op::Response as Op;
 use kijabi_proto::v3electionpb::election_client::ElectionClient;
 use kijabi_proto::v3lockpb::lock_client::LockClient;
 use kijabi_proto::{v3electionpb as election, v3lockpb as lock};
-use kijabi_tests::etcd::{Client, Kind, Member, other_etcd};
+use kijabi_tests::etcd::{Kind, Member, other_etcd};
 use tonic::{Response, Status};
 
 use cases::{Call, Case, WatchStep};

@@ -16,10 +16,11 @@ use kijabi_proto::etcdserverpb::{
     StatusResponse, TxnRequest, TxnResponse, compare, request_op, response_op,
 };
 use kijabi_proto::mvccpb::KeyValue;
+use kijabi_store_client::TlsFiles;
 use tonic::{Code, Status};
 
 use super::key::{ROOT, is_of};
-use super::members::{Members, StoreOverride, StoreTls};
+use super::members::{Members, StoreOverride};
 use super::sealing::sealed;
 use super::{AUTHOR_KEY, Encryption, Key, KeyRange, Record, Revision, StoreError, author};
 use crate::base::limits::{STORE_REQUEST_TIMEOUT, STORE_TRIES_MAX};
@@ -72,7 +73,7 @@ impl Client {
     /// when first used; none has to answer now. `overrides` name the stores of single resources.
     pub fn connect(
         endpoints: &[String],
-        tls: &StoreTls,
+        tls: &TlsFiles,
         overrides: &[StoreOverride],
     ) -> Result<Self, StoreError> {
         let overrides = overrides

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::TryFutureExt as _;
 use kijabi_proto::etcdserverpb::{TxnRequest, TxnResponse};
-pub use kijabi_store_client::TlsFiles as StoreTls;
+use kijabi_store_client::TlsFiles;
 use kijabi_store_client::{Dialer, Link, Txns, timeout_value};
 use prost::Message;
 use tonic::{Code, Response, Status};
@@ -70,7 +70,7 @@ impl std::str::FromStr for StoreOverride {
 
 impl Members {
     /// Checks the endpoints and the TLS files. Connections are made on first use.
-    pub(super) fn new(endpoints: &[String], tls: &StoreTls) -> Result<Arc<Self>, StoreError> {
+    pub(super) fn new(endpoints: &[String], tls: &TlsFiles) -> Result<Arc<Self>, StoreError> {
         if endpoints.is_empty() {
             return Err(StoreError::Other("no store endpoint is given".into()));
         }

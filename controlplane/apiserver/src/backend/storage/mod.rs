@@ -33,7 +33,7 @@ pub use error::StoreError;
 pub use key::{Key, KeyRange};
 pub(crate) use kubernetes_form::encode_as_kubernetes;
 pub use lease::LeasePool;
-pub use members::{StoreOverride, StoreTls};
+pub use members::StoreOverride;
 pub use pages::Pages;
 pub(crate) use record::parse;
 pub use record::{Record, decode, encode};

@@ -6,11 +6,12 @@
 pub mod filter;
 pub mod score;
 
+use kijabi_model::well_known::HOSTNAME;
 use kube::core::{Expression, Selector, SelectorExt as _};
 
 use crate::affinity::{PodSelector, compile_selector};
 use crate::cluster::Cluster;
-use crate::node::{HOSTNAME_LABEL, ZONE_LABEL};
+use crate::node::ZONE_LABEL;
 use crate::pod::{PodInfo, Spread};
 use crate::pod_counts::Query;
 use crate::profile::Defaulting;
@@ -74,7 +75,7 @@ fn default_spreads(pod: &PodInfo, cluster: &Cluster) -> Vec<Spread> {
             .map(|one| Spread { selector: selector.clone(), ..Spread::compile(one, &pod.labels) })
             .collect();
     }
-    [(HOSTNAME_LABEL, 3), (ZONE_LABEL, 5)]
+    [(HOSTNAME, 3), (ZONE_LABEL, 5)]
         .into_iter()
         .map(|(key, max_skew)| Spread {
             max_skew,

@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
+use kijabi_model::well_known::HOSTNAME;
+
 use super::{constraints, partition, query, uses_system_defaults};
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{SCORE_MAX, Score, View};
-use crate::node::HOSTNAME_LABEL;
 use crate::pod::PodInfo;
 use crate::topology::{DomainCounts, Partition, Topology};
 
@@ -40,8 +41,8 @@ pub fn prepare(pod: &PodInfo, cluster: &mut Cluster, feasible: &[Slot]) -> Optio
     }
     let needs_all_labels = !uses_system_defaults(pod);
     let constraints = spreads.iter().map(|spread| {
-        let partition = if spread.topology_key == HOSTNAME_LABEL {
-            Partition { by_node: true, ..Partition::by_label(HOSTNAME_LABEL) }
+        let partition = if spread.topology_key == HOSTNAME {
+            Partition { by_node: true, ..Partition::by_label(HOSTNAME) }
         } else {
             partition(spread, if needs_all_labels { &spreads } else { &[] }, pod)
         };
