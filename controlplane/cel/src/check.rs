@@ -7,10 +7,10 @@ use super::functions::{Function, Overload};
 use super::issues::Issues;
 use super::library;
 use super::macros::qualified;
-use super::shape::Object;
 use super::syntax::{
     Call, Comprehension, Entry, Expr, Field, Item, Name, Node, Select, SelectKind,
 };
+use super::types::shape::Object;
 use super::types::{Bindings, Type, more_general};
 use super::value::{Text, Value};
 

@@ -5,10 +5,10 @@
 use std::collections::HashMap;
 
 use super::cost::{Cost, NEW_LIST, NEW_MAP, NEW_OBJECT, PER_CHAR, PER_REGEX_CHAR};
-use super::shape::{Form, KEY, Shape};
 use super::span::{Span, UNKNOWN, replaced, union};
 use super::syntax::{Call, Comprehension, Expr, Name, Node, SelectKind};
 use super::types::Type;
+use super::types::shape::{Form, KEY, Shape};
 use super::value::Value;
 
 /// The worst-case cost of a checked expression. `root` is the shape of `self`.

@@ -18,7 +18,6 @@ mod lint;
 mod macros;
 mod meter;
 mod parser;
-mod shape;
 mod span;
 mod syntax;
 #[cfg(test)]
@@ -33,9 +32,9 @@ pub use escape::escape;
 pub use escape::is_identifier;
 pub use eval::Scope;
 pub use meter::{CALL_MAX, Fault, Meter, within};
-pub use shape::{Object, Shape};
 pub use time::Moment;
 pub use types::Type;
+pub use types::shape::{Object, Shape};
 pub use value::authz::{Access, Authorizer, Decision, Question};
 pub use value::collection::{Key, List, Map};
 pub use value::semver::Version;

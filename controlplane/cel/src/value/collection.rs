@@ -12,7 +12,7 @@ use super::json;
 use super::{Outcome, Text, Value};
 use crate::escape::escape;
 use crate::meter::{Fault, Meter};
-use crate::shape::{ANY, Form, ListType, Shape};
+use crate::types::shape::{ANY, Form, ListType, Shape};
 
 /// A list.
 #[derive(Clone, Debug)]

@@ -7,8 +7,8 @@ use serde_json::Value as Json;
 use super::collection::{List, Map};
 use super::{Outcome, Text, Value};
 use crate::meter::{Fault, Meter};
-use crate::shape::{Form, Shape};
 use crate::time::{Moment, duration_of_format, seconds};
+use crate::types::shape::{Form, Shape};
 
 /// Wraps JSON as a CEL value without copying it.
 pub(crate) fn view<'a>(json: &'a Json, shape: &'a Shape) -> Outcome<'a> {

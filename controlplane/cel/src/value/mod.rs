@@ -16,8 +16,8 @@ use self::collection::{List, Map};
 use self::semver::Version;
 use self::url::Url;
 use crate::meter::{CALL_MAX, Fault, Meter};
-use crate::shape::{ANY, Shape};
 use crate::time::Moment;
+use crate::types::shape::{ANY, Shape};
 use kijabi_model::quantity::Quantity;
 
 /// The result of an evaluation.

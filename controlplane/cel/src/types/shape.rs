@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::escape::{escape, unescape};
-use super::types::Type;
 use kijabi_model::schema::{self, Element};
 use kijabi_model::structural::{Additional, List, Schema, Type as Json};
+
+use super::Type;
+use crate::escape::{escape, unescape};
 
 /// The request size that bounds otherwise unbounded values.
 const REQUEST_BYTES: u64 = 3 << 20;
@@ -17,16 +18,16 @@ const NAME_MAX: u64 = 253;
 /// The CEL type and size bounds of a schema node.
 #[derive(Debug)]
 pub struct Shape {
-    pub(super) form: Form,
-    pub(super) nullable: bool,
+    pub(crate) form: Form,
+    pub(crate) nullable: bool,
     /// The maximum number of list items, map entries or string bytes.
-    pub(super) elements_max: u64,
+    pub(crate) elements_max: u64,
     /// The minimum serialized size.
-    pub(super) bytes_min: u64,
+    pub(crate) bytes_min: u64,
 }
 
 #[derive(Debug)]
-pub(super) enum Form {
+pub(crate) enum Form {
     /// Dynamically typed by its JSON.
     Any,
     IntOrText,
@@ -47,7 +48,7 @@ pub(super) enum Form {
 
 /// A list's `x-kubernetes-list-type`.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum ListType {
+pub(crate) enum ListType {
     Ordered,
     Set,
     Keyed(Vec<String>),
@@ -57,11 +58,11 @@ pub(super) enum ListType {
 #[derive(Clone, Debug)]
 pub struct Object {
     /// The name of the type.
-    pub(super) name: Arc<str>,
+    pub(crate) name: Arc<str>,
     /// By their names in JSON.
-    pub(super) fields: BTreeMap<String, Arc<Shape>>,
+    pub(crate) fields: BTreeMap<String, Arc<Shape>>,
     /// Whether undeclared fields are allowed.
-    pub(super) is_open: bool,
+    pub(crate) is_open: bool,
 }
 
 impl PartialEq for Object {
@@ -71,9 +72,9 @@ impl PartialEq for Object {
 }
 
 /// The shape of a value without a schema.
-pub(super) static ANY: Shape = Shape::of(Form::Any, 0, 1);
+pub(crate) static ANY: Shape = Shape::of(Form::Any, 0, 1);
 /// The shape of map keys, whose length is not counted.
-pub(super) static KEY: Shape = Shape::of(Form::Text, 0, 2);
+pub(crate) static KEY: Shape = Shape::of(Form::Text, 0, 2);
 
 impl Object {
     /// The type of objects with any fields.
@@ -96,12 +97,12 @@ impl Object {
     }
 
     /// Adds or replaces a field.
-    pub(super) fn add(&mut self, name: &str, ty: &Type) {
+    pub(crate) fn add(&mut self, name: &str, ty: &Type) {
         self.fields.insert(name.to_owned(), Arc::new(Shape::of_type(ty)));
     }
 
     /// Looks up a field by its escaped CEL name.
-    pub(super) fn field(&self, name: &str) -> Option<(&str, &Arc<Shape>)> {
+    pub(crate) fn field(&self, name: &str) -> Option<(&str, &Arc<Shape>)> {
         if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
             return None;
         }

@@ -1,9 +1,11 @@
 //! CEL types, assignability, and the inference of type variables such as the `A` of `list(A)`.
 
+pub(crate) mod shape;
+
 use std::fmt;
 use std::sync::Arc;
 
-use super::shape::Object;
+use self::shape::Object;
 
 /// A static type.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -49,7 +51,7 @@ pub enum Type {
 
 impl Type {
     /// Whether the type has at most `left` nodes. Decrements `left` for each.
-    pub(super) fn is_within(&self, left: &mut usize) -> bool {
+    pub(crate) fn is_within(&self, left: &mut usize) -> bool {
         if *left == 0 {
             return false;
         }
@@ -76,12 +78,12 @@ impl Type {
         Self::Optional(Arc::new(inner))
     }
 
-    pub(super) fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         matches!(self, Self::Dyn | Self::Error)
     }
 
     /// The type inside of an optional one.
-    pub(super) fn unwrapped(&self) -> (&Self, bool) {
+    pub(crate) fn unwrapped(&self) -> (&Self, bool) {
         match self {
             Self::Optional(inner) => (inner, true),
             other => (other, false),
@@ -101,7 +103,7 @@ impl Type {
     }
 
     /// Changes the type variables in a type.
-    pub(super) fn with_params(&self, change: &mut dyn FnMut(usize) -> Self) -> Self {
+    pub(crate) fn with_params(&self, change: &mut dyn FnMut(usize) -> Self) -> Self {
         let mut inner = |one: &Self| Arc::new(one.with_params(change));
         match self {
             Self::List(items) => Self::List(inner(items)),
@@ -141,7 +143,7 @@ impl fmt::Display for Type {
 
 /// The types inferred for type variables so far.
 #[derive(Debug, Default)]
-pub(super) struct Bindings {
+pub(crate) struct Bindings {
     bound: Vec<Option<Type>>,
     /// An undo log of previous bindings.
     changes: Vec<(usize, Option<Type>)>,
@@ -149,7 +151,7 @@ pub(super) struct Bindings {
 
 impl Bindings {
     /// Allocates `count` type variables and returns the first.
-    pub(super) fn fresh(&mut self, count: usize) -> usize {
+    pub(crate) fn fresh(&mut self, count: usize) -> usize {
         let first = self.bound.len();
         self.bound.resize(first + count, None);
         first
@@ -157,7 +159,7 @@ impl Bindings {
 
     /// Whether each of `given` is assignable to its counterpart in `wanted`. Variables are bound
     /// only if all are.
-    pub(super) fn fits(&mut self, given: &[Type], wanted: &[Type]) -> bool {
+    pub(crate) fn fits(&mut self, given: &[Type], wanted: &[Type]) -> bool {
         self.changes.clear();
         let fits = given.len() == wanted.len()
             && given.iter().zip(wanted).all(|(one, other)| self.unify(one, other));
@@ -235,7 +237,7 @@ impl Bindings {
     }
 
     /// Substitutes the bound variables in a type.
-    pub(super) fn resolved(&self, ty: &Type) -> Type {
+    pub(crate) fn resolved(&self, ty: &Type) -> Type {
         ty.with_params(&mut |at| match &self.bound[at] {
             Some(known) => self.resolved(known),
             None => Type::Param(at),
@@ -243,13 +245,13 @@ impl Bindings {
     }
 
     /// Substitutes all variables, with [`Type::Dyn`] for unbound ones.
-    pub(super) fn finalized(&self, ty: &Type) -> Type {
+    pub(crate) fn finalized(&self, ty: &Type) -> Type {
         self.resolved(ty).with_params(&mut |_| Type::Dyn)
     }
 }
 
 /// The more general of two compatible types.
-pub(super) fn more_general<'t>(one: &'t Type, other: &'t Type) -> &'t Type {
+pub(crate) fn more_general<'t>(one: &'t Type, other: &'t Type) -> &'t Type {
     if is_as_general(one, other) { one } else { other }
 }
 
