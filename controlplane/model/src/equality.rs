@@ -6,7 +6,7 @@
 
 use serde_json::Value;
 
-use crate::look::{Look, same};
+use crate::look::{Look, bump_generation_if, same};
 use crate::quantity::Quantity;
 use crate::schema::{self, Element, Shape, Type};
 
@@ -24,6 +24,11 @@ pub fn same_at(object: &Value, path: &str, left: &Value, right: &Value) -> bool 
             Some(element) => same_element(element, left, right),
             None => same(left, right),
         }
+}
+
+/// Adds one to the generation if the field at the dotted `path` changed, else keeps the old one.
+pub fn bump_generation_for(path: &str, object: &mut Value, old: &Value) {
+    bump_generation_if(changed(object, old, path), object, old);
 }
 
 fn element_at(object: &Value, path: &str) -> Option<&'static Element> {

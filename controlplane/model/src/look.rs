@@ -193,8 +193,3 @@ pub fn bump_generation_if(changed: bool, object: &mut Value, old: &Value) {
         object.child("metadata").put("generation", next);
     }
 }
-
-/// Adds one to the generation if the field at the dotted `path` changed, else keeps the old one.
-pub fn bump_generation_for(path: &str, object: &mut Value, old: &Value) {
-    bump_generation_if(crate::equality::changed(object, old, path), object, old);
-}

@@ -8,8 +8,9 @@ use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
+use super::equality::bump_generation_for;
 use super::job;
-use super::look::{EditFields, Look, bump_generation_for};
+use super::look::{EditFields, Look};
 use super::pod::{defaults, warning};
 use super::show;
 use crate::kind::Strategy;

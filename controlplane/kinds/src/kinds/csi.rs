@@ -5,7 +5,8 @@ use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
-use super::look::{EditFields, Look, Repeats, bump_generation_for, same};
+use super::equality::bump_generation_for;
+use super::look::{EditFields, Look, Repeats, same};
 use super::pod::resources::amount;
 use super::pod::volume_check::driver_name;
 use super::show;

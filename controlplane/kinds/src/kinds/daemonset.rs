@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use super::check;
 use super::deployment::{amount, percent};
-use super::equality::changed;
+use super::equality::{bump_generation_for, changed};
 use super::golang;
-use super::look::{EditFields, Look, bump_generation_for};
+use super::look::{EditFields, Look};
 use super::pod::{defaults, warning};
 use super::show;
 use super::template::{self, Owner};

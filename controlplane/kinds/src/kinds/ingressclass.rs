@@ -6,7 +6,8 @@ use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::check;
-use super::look::{EditFields, Look, bump_generation_for};
+use super::equality::bump_generation_for;
+use super::look::{EditFields, Look};
 use super::show;
 use crate::kind::Strategy;
 

@@ -7,11 +7,11 @@ use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
-use super::equality::same_at;
+use super::equality::{bump_generation_for, same_at};
 use super::golang;
 use super::jobpolicy;
 use super::jobstatus::{self, has_condition};
-use super::look::{EditFields, Look, bump_generation_for};
+use super::look::{EditFields, Look};
 use super::pod::{self, defaults};
 use super::show;
 use crate::kind::Strategy;

@@ -6,8 +6,9 @@ use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
+use super::equality::bump_generation_for;
 use super::golang;
-use super::look::{EditFields, Look, bump_generation_for};
+use super::look::{EditFields, Look};
 use super::show;
 use super::template;
 use crate::kind::Strategy;

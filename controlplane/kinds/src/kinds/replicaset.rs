@@ -7,7 +7,8 @@ use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
-use super::look::{EditFields, Look, bump_generation_for};
+use super::equality::bump_generation_for;
+use super::look::{EditFields, Look};
 use super::pod::{defaults, warning};
 use super::show;
 use super::template::{self, Owner};

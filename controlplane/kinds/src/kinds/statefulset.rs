@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 
 use super::check;
 use super::deployment;
-use super::equality::same_at;
+use super::equality::{bump_generation_for, same_at};
 use super::golang;
-use super::look::{EditFields, Look, bump_generation_for};
+use super::look::{EditFields, Look};
 use super::persistentvolumeclaim::{claim_spec, default_claim_spec};
 use super::pod::{defaults, warning};
 use super::show;

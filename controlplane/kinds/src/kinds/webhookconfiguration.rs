@@ -9,7 +9,8 @@ use kijabi_model::name;
 use serde_json::{Value, json};
 
 use super::admission_expression::match_conditions;
-use super::look::{EditFields, Look, Repeats, bump_generation_for};
+use super::equality::bump_generation_for;
+use super::look::{EditFields, Look, Repeats};
 use super::{admission_rule, check, client_config, show};
 use crate::kind::Strategy;
 

@@ -14,7 +14,8 @@ use jiff::Timestamp;
 use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
-use super::look::{EditFields, Look, bump_generation_for};
+use super::equality::bump_generation_for;
+use super::look::{EditFields, Look};
 use super::show;
 use crate::kind::Strategy;
 

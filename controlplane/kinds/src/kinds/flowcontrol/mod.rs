@@ -9,7 +9,8 @@ use kijabi_model::field::FieldError;
 use kijabi_model::objectmeta;
 use serde_json::{Value, json};
 
-use super::look::{EditFields, Look, bump_generation_for};
+use super::equality::bump_generation_for;
+use super::look::{EditFields, Look};
 use super::show;
 use super::table::{AGE, NAME, text};
 use crate::kind::{Column, Strategy};

@@ -7,9 +7,9 @@ use serde_json::Value;
 use super::annotations::MIRROR;
 use super::check;
 use crate::kinds::check::only_new;
-use crate::kinds::equality::same_at;
+use crate::kinds::equality::{bump_generation_for, same_at};
 use crate::kinds::golang;
-use crate::kinds::look::{EditFields, Look, bump_generation_for};
+use crate::kinds::look::{EditFields, Look};
 
 const LIST: &str = "ephemeralContainers";
 const PATH: &str = "spec.ephemeralContainers";

@@ -28,7 +28,8 @@ use kijabi_model::codec::special::{Precision, time_value};
 use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
-use super::look::{EditFields, Look, bump_generation_for};
+use super::equality::bump_generation_for;
+use super::look::{EditFields, Look};
 use crate::kind::Strategy;
 
 pub use ephemeral::{prepare_ephemeral, validate_ephemeral};

@@ -6,7 +6,8 @@ use serde_json::Value;
 use super::resources::qos_class;
 use crate::kinds::check;
 use crate::kinds::check::only_new;
-use crate::kinds::look::{EditFields, Look, bump_generation_for, same};
+use crate::kinds::equality::bump_generation_for;
+use crate::kinds::look::{EditFields, Look, same};
 
 const LISTS: [&str; 2] = ["initContainers", "containers"];
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];

@@ -13,7 +13,8 @@ use kijabi_model::field::FieldError;
 use kijabi_model::name;
 use serde_json::Value;
 
-use super::look::{EditFields, Look, Repeats, bump_generation_for};
+use super::equality::bump_generation_for;
+use super::look::{EditFields, Look, Repeats};
 use super::pod::resource_check::is_extended;
 use super::pod::volume_check::driver_name;
 use super::{check, show};

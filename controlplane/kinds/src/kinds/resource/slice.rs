@@ -10,7 +10,8 @@ use super::{
     validate_label_field, validate_pool_name, validate_qualified_name, validate_taint,
 };
 use crate::kind::Strategy;
-use crate::kinds::look::{EditFields, Look, bump_generation_for};
+use crate::kinds::equality::bump_generation_for;
+use crate::kinds::look::{EditFields, Look};
 use crate::kinds::pod::placement_check::node_selector;
 use crate::kinds::pod::volume_check::driver_name;
 use crate::kinds::{check, show};

@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use super::{validate_label_field, validate_pool_name, validate_taint};
 use crate::kind::Strategy;
-use crate::kinds::look::{EditFields as _, Look as _, bump_generation_for};
+use crate::kinds::equality::bump_generation_for;
+use crate::kinds::look::{EditFields as _, Look as _};
 use crate::kinds::pod::volume_check::driver_name;
 use crate::kinds::{check, conditions, keep_all_but_status, show};
 
