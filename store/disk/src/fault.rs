@@ -10,8 +10,6 @@ use kijabi_machine::state::StateError;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 
-use crate::wal::WalError;
-
 /// The errors that devices and checksumming file systems return for a failed read.
 const DEVICE_ERRORS: [Errno; 8] = [
     Errno::IO,
@@ -93,23 +91,12 @@ impl Fault {
     }
 }
 
-fn io_kind(error: &io::Error) -> Kind {
+pub(crate) fn io_kind(error: &io::Error) -> Kind {
     use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
     match error.kind() {
         InvalidData | NotFound | UnexpectedEof => Kind::Corrupt,
         _ if Errno::from_io_error(error).is_some_and(|it| DEVICE_ERRORS.contains(&it)) => Kind::Io,
         _ => Kind::Other,
-    }
-}
-
-impl From<WalError> for Fault {
-    fn from(error: WalError) -> Self {
-        let kind = match &error {
-            WalError::Corrupt { .. } => Kind::Corrupt,
-            WalError::Io { source, .. } => io_kind(source),
-            _ => Kind::Other,
-        };
-        Self::new(kind, error.to_string())
     }
 }
 
@@ -143,6 +130,7 @@ impl<E: Clone> Recorder<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wal::WalError;
 
     #[test]
     fn classifies_by_errno_and_not_by_path_text() {

@@ -14,9 +14,9 @@ use kijabi_machine::state::StateError;
 
 pub use stream::{Encoder, StreamError, receive, send, verify};
 
-use crate::fault::Fault;
 use crate::small;
-use crate::state::State;
+use crate::state::checkpoint::remove;
+use crate::state::{Checkpoint, State};
 use crate::vfs::{RealVfs, Vfs};
 
 /// The directory that holds the current state, and any snapshots being sent or received.
@@ -25,18 +25,10 @@ pub struct StateHome {
     dir: PathBuf,
 }
 
-/// A point-in-time copy of the state that shares its files by hard links. Deleted on drop.
-#[derive(Debug)]
-pub struct Checkpoint {
-    path: PathBuf,
-}
-
 const CURRENT: &str = "CURRENT";
 const IDENTITY: &str = "IDENTITY";
 const INITIAL_STATE: &str = "state-1";
 const TMPFS: &str = "/dev/shm";
-
-// === impl StateHome ===
 
 impl StateHome {
     /// Marks a replaced state for deletion once it is closed.
@@ -129,38 +121,6 @@ impl StateHome {
     }
 }
 
-// === impl Checkpoint ===
-
-impl Checkpoint {
-    /// The directory.
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Opens the checkpoint for reading and writing.
-    pub fn open(&self) -> Result<State, StateError> {
-        State::open(&self.path)
-    }
-
-    /// Opens the checkpoint read-only. Concurrent readers are allowed.
-    pub fn read(&self) -> Result<State, StateError> {
-        Ok(self.load()?)
-    }
-
-    /// [`Checkpoint::read`] with a classified fault.
-    pub fn load(&self) -> Result<State, Fault> {
-        State::open_read_only(&self.path)
-    }
-}
-
-impl Drop for Checkpoint {
-    fn drop(&mut self) {
-        if let Err(error) = remove(&self.path) {
-            tracing::warn!(%error, "cannot remove a checkpoint; the next start will");
-        }
-    }
-}
-
 /// Creates an empty state with its SST files in `to` and its metadata on tmpfs. On disk, creation
 /// takes RocksDB fifteen fsyncs, and a member that the quorum is waiting for can afford about ten
 /// in total.
@@ -207,10 +167,6 @@ fn remove_leftovers(vfs: &dyn Vfs, dir: &Path, current: &str) -> io::Result<()> 
         }
     }
     Ok(())
-}
-
-fn remove(path: &Path) -> Result<(), StateError> {
-    kijabi_files::remove_tree(path).map_err(|error| StateError(error.to_string()))
 }
 
 #[cfg(test)]

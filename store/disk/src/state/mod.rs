@@ -3,6 +3,7 @@
 //! A write batch is visible at once but durable only after a flush. Flushes are atomic across
 //! tables, so a crash leaves a consistent state at some earlier applied index (APPLY-1).
 
+pub(crate) mod checkpoint;
 mod corruption;
 mod large;
 mod memory;
@@ -18,6 +19,7 @@ use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
+pub use checkpoint::Checkpoint;
 use kijabi_machine::state::{
     StateBatch, StateError, StateOp, StateReader, StateView as _, Table, VisitPair, Wanted,
 };
@@ -45,7 +47,7 @@ pub struct State {
     unflushed: AtomicU64,
     faults: Recorder<StateError>,
     /// Deletes the files of a replaced state. Declared after `db` so that it is dropped later.
-    pub(crate) obsolete: OnceLock<crate::snapshot::Checkpoint>,
+    pub(crate) obsolete: OnceLock<Checkpoint>,
     /// Waiters in [`State::close`]. Declared after `db` so that they are woken once it is closed.
     close_waiters: parking_lot::Mutex<Vec<mpsc::Sender<()>>>,
 }

@@ -4,6 +4,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use crate::fault::{Fault, Kind, io_kind};
+
 /// Why the Raft log cannot be opened, read or written.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum WalError {
@@ -55,5 +57,16 @@ impl WalError {
 
     pub(crate) fn corrupt(path: impl Into<PathBuf>, offset: u64, what: impl Into<String>) -> Self {
         Self::Corrupt { path: path.into(), offset, what: what.into() }
+    }
+}
+
+impl From<WalError> for Fault {
+    fn from(error: WalError) -> Self {
+        let kind = match &error {
+            WalError::Corrupt { .. } => Kind::Corrupt,
+            WalError::Io { source, .. } => io_kind(source),
+            _ => Kind::Other,
+        };
+        Self::new(kind, error.to_string())
     }
 }
