@@ -5,19 +5,16 @@
 //! listed for a while, so that scripts that loop until `alarm disarm` reports it still terminate.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 
 use kijabi_proto::etcdserverpb::alarm_request::AlarmAction;
 use kijabi_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use prost::Message as _;
 
 use crate::members::Members;
-use crate::state::{StateBatch, StateError, StateReader, Table};
+use crate::state::{StateBatch, StateError, StateReader, Table, records};
 use crate::version::Versions;
 
 pub(crate) const ALARM_PREFIX: &[u8] = b"alarm/";
-/// The byte after `/`, which forms a prefix's range end.
-const PREFIX_END: &[u8] = b"0";
 
 /// How long an automatically cleared alarm stays listed, unless a client disarms it.
 const AUTO_CLEARED_TTL_MS: u64 = 5 * 60 * 1000;
@@ -112,27 +109,6 @@ impl Cluster {
 
 pub(crate) fn alarm_key(alarm: &AlarmMember) -> Vec<u8> {
     [ALARM_PREFIX, &alarm.alarm.to_be_bytes(), &alarm.member_id.to_be_bytes()].concat()
-}
-
-/// All records whose keys begin with `prefix`.
-pub(crate) fn records<M: prost::Message + Default>(
-    state: &dyn StateReader,
-    prefix: &[u8],
-) -> Result<Vec<M>, StateError> {
-    let end = [&prefix[..prefix.len() - 1], PREFIX_END].concat();
-    let mut records = Vec::new();
-    let mut failed = None;
-    state.scan(Table::Cluster, prefix, Some(&end), &mut |key, value| match M::decode(value) {
-        Ok(record) => {
-            records.push(record);
-            ControlFlow::Continue(())
-        }
-        Err(error) => {
-            failed = Some(StateError(format!("{}: {error}", String::from_utf8_lossy(key))));
-            ControlFlow::Break(())
-        }
-    })?;
-    failed.map_or(Ok(records), Err)
 }
 
 #[cfg(test)]

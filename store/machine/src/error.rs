@@ -3,7 +3,7 @@
 //! An applied command's error is deterministic across members and changes no state. Only a
 //! [`StateError`](crate::state::StateError) is fatal to the member.
 
-use crate::auth::AuthError;
+use crate::auth_error::AuthError;
 use crate::state::StateError;
 
 /// Why a command or read was rejected. Each variant corresponds to one of etcd's errors.

@@ -7,6 +7,7 @@
 mod access;
 mod apply;
 mod auth;
+mod auth_error;
 mod cluster;
 mod digest;
 mod error;
@@ -26,7 +27,8 @@ mod txn;
 mod version;
 
 pub use access::{Access, Exclusive};
-pub use auth::{Auth, AuthError, AuthEvent, Caller, PasswordHash, auth_rows};
+pub use auth::{Auth, Caller, PasswordHash, auth_rows};
+pub use auth_error::AuthError;
 pub use error::Error;
 pub use id::LeaseId;
 pub use machine::{Machine, Settings};
@@ -35,7 +37,7 @@ pub use mvcc::{
     History, HistoryLimit, KeyRange, PreviousPlan, RangePlan, Row, is_record_head, read_history,
     record_bytes_of_head, record_head, record_of_head,
 };
-pub use outcome::{Applied, CompactStep, CompactionBegun, Outcome, RevisionEvents};
+pub use outcome::{Applied, AuthEvent, CompactStep, CompactionBegun, Outcome, RevisionEvents};
 pub use quota::quota_cost;
 pub use txn::{TxnPlan, is_read_only, needs_read_barrier};
 pub use version::Version;

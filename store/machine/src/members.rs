@@ -9,8 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kijabi_proto::command::MemberAttributes;
 use prost::Message as _;
 
-use crate::cluster::records;
-use crate::state::{StateBatch, StateError, StateReader, Table};
+use crate::state::{StateBatch, StateError, StateReader, Table, records};
 
 pub(crate) const MEMBER_PREFIX: &[u8] = b"member/";
 pub(crate) const REMOVED_PREFIX: &[u8] = b"removed/";

@@ -4,11 +4,29 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use kijabi_proto::{etcdserverpb as pb, mvccpb};
 
-use crate::auth::AuthEvent;
 use crate::error::Error;
 use crate::state::StateBatch;
+
+/// An auth change that affects issued tokens.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AuthEvent {
+    /// Auth was enabled.
+    Enabled,
+    /// Auth was disabled, which invalidates all tokens.
+    Disabled,
+    /// A token was issued.
+    LoggedIn {
+        /// The user name.
+        user: String,
+        /// SHA-256 of the token's secret part.
+        token_digest: Bytes,
+    },
+    /// All tokens of this user were invalidated.
+    LoggedOut(String),
+}
 
 /// The result of applying one log entry.
 #[derive(Debug, Default)]

@@ -8,6 +8,9 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use kijabi_store_base::limits;
 
+/// The byte after `/`, which forms a prefix's range end.
+const PREFIX_END: &[u8] = b"0";
+
 /// A table of the durable state (a RocksDB column family).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Table {
@@ -242,4 +245,25 @@ impl StateReader for MemoryState {
     fn with_view(&self, read: &mut dyn FnMut(&dyn StateView)) {
         read(self);
     }
+}
+
+/// All records whose keys begin with `prefix`.
+pub(crate) fn records<M: prost::Message + Default>(
+    state: &dyn StateReader,
+    prefix: &[u8],
+) -> Result<Vec<M>, StateError> {
+    let end = [&prefix[..prefix.len() - 1], PREFIX_END].concat();
+    let mut records = Vec::new();
+    let mut failed = None;
+    state.scan(Table::Cluster, prefix, Some(&end), &mut |key, value| match M::decode(value) {
+        Ok(record) => {
+            records.push(record);
+            ControlFlow::Continue(())
+        }
+        Err(error) => {
+            failed = Some(StateError(format!("{}: {error}", String::from_utf8_lossy(key))));
+            ControlFlow::Break(())
+        }
+    })?;
+    failed.map_or(Ok(records), Err)
 }

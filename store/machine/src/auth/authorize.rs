@@ -11,7 +11,8 @@ use kijabi_proto::etcdserverpb::{
     AlarmRequest, DeleteRangeRequest, PutRequest, TxnRequest, alarm_request::AlarmAction,
 };
 
-use super::{Account, Auth, AuthError, Caller};
+use super::{Account, Auth, Caller};
+use crate::auth_error::AuthError;
 use crate::id::LeaseId;
 use crate::lease::Leases;
 use crate::mvcc::KeyRange;

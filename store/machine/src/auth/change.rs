@@ -9,27 +9,11 @@ use kijabi_proto::command::auth_change::Change;
 use kijabi_proto::command::{AuthUserCreate, AuthUserPassword};
 use kijabi_proto::etcdserverpb as pb;
 
-use super::{Auth, AuthError, ROOT_ROLE, ROOT_USER, rows};
+use super::{Auth, ROOT_ROLE, ROOT_USER, rows};
+use crate::auth_error::AuthError;
 use crate::mvcc::KeyRange;
+use crate::outcome::AuthEvent;
 use crate::state::StateBatch;
-
-/// An auth change that affects issued tokens.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AuthEvent {
-    /// Auth was enabled.
-    Enabled,
-    /// Auth was disabled, which invalidates all tokens.
-    Disabled,
-    /// A token was issued.
-    LoggedIn {
-        /// The user name.
-        user: String,
-        /// SHA-256 of the token's secret part.
-        token_digest: Bytes,
-    },
-    /// All tokens of this user were invalidated.
-    LoggedOut(String),
-}
 
 impl Auth {
     /// Applies an auth change.

@@ -7,13 +7,10 @@
 mod authorize;
 mod caller;
 mod change;
-mod error;
 mod interval_set;
 pub(crate) mod rows;
 
 pub use caller::Caller;
-pub use change::AuthEvent;
-pub use error::AuthError;
 pub use rows::auth_rows;
 
 use std::collections::BTreeMap;
@@ -22,7 +19,9 @@ use bytes::Bytes;
 use kijabi_proto::authpb::permission::Type;
 use kijabi_proto::authpb::{Permission, Role, User};
 
+use crate::auth_error::AuthError;
 use crate::mvcc::KeyRange;
+use crate::outcome::AuthEvent;
 use crate::state::{StateError, StateReader};
 use interval_set::IntervalSet;
 

@@ -5,8 +5,7 @@
 use kijabi_proto::authpb::{Role, User};
 use prost::Message as _;
 
-use crate::cluster::records;
-use crate::state::{StateBatch, StateError, StateReader, Table};
+use crate::state::{StateBatch, StateError, StateReader, Table, records};
 
 pub(crate) const ENABLED: &[u8] = b"auth/enabled";
 pub(crate) const REVISION: &[u8] = b"auth/revision";
