@@ -4,11 +4,16 @@
 
 mod admission_env;
 pub mod catalogue;
+mod check;
 pub mod custom;
+pub mod definition;
 pub mod gates;
 pub mod kind;
 pub mod kinds;
 mod levels;
 pub mod openapi;
 pub mod policy;
+pub mod show;
+pub mod strategy;
+mod table;
 mod update;

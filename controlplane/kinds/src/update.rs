@@ -7,8 +7,9 @@ use kijabi_model::field::FieldError;
 use kijabi_model::{name, objectmeta};
 use serde_json::Value;
 
-use crate::kind::{Kind, Strategy};
-use crate::kinds::check::only_new;
+use crate::check::only_new;
+use crate::kind::Kind;
+use crate::strategy::Strategy;
 
 /// The kinds whose updates check `generateName` as a creation does.
 const CHECKS_GENERATE_NAME: &str = "CSINode CSIStorageCapacity ConfigMap ControllerRevision DeviceClass \

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use jiff::Timestamp;
 use kijabi_cel::{self as cel, Environment, Meter, Program, Shape};
 use kijabi_kinds::catalogue;
-use kijabi_kinds::custom::definition;
+use kijabi_kinds::definition;
 use kijabi_model::codec::special::{self, Precision};
 use kijabi_model::quantity::Quantity;
 use kijabi_model::selector::{FieldSelector, LabelSelector};

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use kijabi_common::backoff::Backoff;
 use kijabi_common::tasks::Shutdown;
-use kijabi_kinds::custom::definition;
+use kijabi_kinds::definition;
 use kijabi_kinds::kind::Kind;
 use kijabi_kinds::kinds::customresourcedefinition::status;
 use kijabi_model::well_known::EMPTIED;

@@ -11,7 +11,7 @@ use serde_json::{Number, Value};
 use super::field_path::{Errors, FieldPath, PathSegment};
 use super::format;
 use super::schema::{Additional, Bound, List, Schema, Type};
-use crate::kinds::check::{too_long, too_many};
+use crate::check::{too_long, too_many};
 
 /// 2^53, from which `f64` cannot represent every integer.
 const EXACT_MAX: f64 = 9_007_199_254_740_992.0;

@@ -2,11 +2,12 @@
 //!
 //! Of an object's metadata, a webhook may change only labels and annotations.
 
+use kijabi_model::look::Look as _;
 use kijabi_model::objectmeta::{annotation_errors, label_errors};
 use serde_json::{Map, Value};
 
-use crate::kinds::client_config::REVIEW_VERSIONS;
-use crate::kinds::look::Look as _;
+/// The supported versions of AdmissionReview and ConversionReview.
+pub const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
 /// A CRD's conversion webhook.
 #[derive(Clone, Debug)]
@@ -19,7 +20,7 @@ pub struct Conversion {
 }
 
 impl Conversion {
-    pub(super) fn of(definition: &Value) -> Option<Self> {
+    pub(crate) fn of(definition: &Value) -> Option<Self> {
         let conversion = definition.get_or_null("spec").get_or_null("conversion");
         if conversion.text("strategy") != "Webhook" {
             return None;

@@ -5,12 +5,10 @@
 
 pub(crate) mod check;
 pub mod conversion;
-pub mod definition;
 pub(crate) mod field_path;
 mod invariants;
-mod names;
 pub mod old_form;
-mod path;
+pub(crate) mod path;
 pub(crate) mod prune;
 pub(crate) mod rules;
 #[cfg(test)]
@@ -21,64 +19,67 @@ use std::sync::{Arc, OnceLock};
 use jiff::Timestamp;
 use kijabi_model::codec::excerpt::Fields;
 use kijabi_model::field::{FieldError, Reason};
+use kijabi_model::look::{EditFields as _, Look as _, bump_generation_if};
 use kijabi_model::objectmeta;
 pub(crate) use kijabi_model::structural::{self as schema, format};
 use serde_json::{Value, json};
 
-use crate::kind::Strategy;
-use crate::kinds::look::{EditFields as _, Look as _, bump_generation_if};
-use crate::kinds::show;
+use crate::show;
+use crate::strategy::Strategy;
 use conversion::Conversion;
 use path::{Segment, SimplePath};
 use rules::Rules;
 use schema::Schema;
 
+pub(crate) const VERBS: &[&str] =
+    &["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
+
 /// One served version of a custom resource.
 #[derive(Debug)]
 pub struct Custom {
-    version: Arc<VersionSchema>,
+    pub(crate) version: Arc<VersionSchema>,
     /// The storage version.
-    stored: Arc<VersionSchema>,
-    list_kind: String,
-    has_status: bool,
-    scale: Option<Scale>,
-    columns: Vec<Column>,
-    row_fields: Arc<Fields>,
+    pub(crate) stored: Arc<VersionSchema>,
+    pub(crate) list_kind: String,
+    pub(crate) has_status: bool,
+    pub(crate) scale: Option<Scale>,
+    pub(crate) columns: Vec<Column>,
+    pub(crate) row_fields: Arc<Fields>,
     /// The `selectableFields` of this version.
-    selectable: Vec<&'static str>,
+    pub(crate) selectable: Vec<&'static str>,
     /// The selectable fields of all versions, which the watch cache keeps.
-    indexed: Vec<&'static str>,
-    is_terminating: bool,
-    uid: String,
-    conversion: Option<Conversion>,
+    pub(crate) indexed: Vec<&'static str>,
+    pub(crate) is_terminating: bool,
+    pub(crate) uid: String,
+    pub(crate) conversion: Option<Conversion>,
 }
 
 /// One version of a CRD.
 #[derive(Debug)]
-struct VersionSchema {
-    api_version: String,
-    source: Value,
-    schema: Schema,
+pub(crate) struct VersionSchema {
+    pub(crate) api_version: String,
+    pub(crate) source: Value,
+    pub(crate) schema: Schema,
     /// Compiled on first use.
-    rules: OnceLock<Option<Rules>>,
+    pub(crate) rules: OnceLock<Option<Rules>>,
 }
 
 /// The JSON paths of the scale subresource.
 #[derive(Clone, Debug)]
 pub struct Scale {
-    spec: String,
-    status: String,
-    selector: String,
+    pub(crate) spec: String,
+    pub(crate) status: String,
+    pub(crate) selector: String,
 }
 
 #[derive(Debug)]
-struct Column {
-    name: String,
-    kind: String,
-    format: String,
-    description: String,
-    priority: i64,
-    path: Vec<Segment>,
+pub(crate) struct Column {
+    pub(crate) name: String,
+    pub(crate) kind: String,
+    pub(crate) format: String,
+    pub(crate) description: String,
+    pub(crate) priority: i64,
+    pub(crate) path: Vec<Segment>,
 }
 
 impl Custom {
@@ -130,7 +131,7 @@ impl Custom {
 
     /// The `columnDefinitions` of a Table response.
     pub fn column_definitions(&self) -> Value {
-        let name = &crate::kinds::table::NAME;
+        let name = &crate::table::NAME;
         let first = json!({"name": name.name, "type": name.kind, "format": name.format,
             "description": name.description, "priority": 0});
         let others = self.columns.iter().map(|one| {

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 /// One segment of a path.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Segment {
+pub(crate) enum Segment {
     Field(String),
     /// Negative from the end.
     Index(i64),
@@ -18,7 +18,7 @@ pub(super) enum Segment {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Comparison {
+pub(crate) enum Comparison {
     Equal,
     Unequal,
     Less,
@@ -39,7 +39,7 @@ const COMPARISONS: [(&str, Comparison); 6] = [
 /// Parses a path; `None` if it is invalid or unsupported.
 // Differs from Kubernetes: `..` and lists of indexes are not supported in the paths of printer
 // columns; such a column and those after it are not shown.
-pub(super) fn parse(path: &str) -> Option<Vec<Segment>> {
+pub(crate) fn parse(path: &str) -> Option<Vec<Segment>> {
     let mut parts = Vec::new();
     let mut rest = path;
     while !rest.is_empty() {
@@ -128,7 +128,7 @@ fn constant(text: &str) -> Option<Value> {
 }
 
 /// The field names before the first index, wildcard or filter.
-pub(super) fn leading_names(path: &[Segment]) -> impl Iterator<Item = &str> {
+pub(crate) fn leading_names(path: &[Segment]) -> impl Iterator<Item = &str> {
     path.iter().map_while(|segment| match segment {
         Segment::Field(name) => Some(name.as_str()),
         _ => None,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use super::definition;
+use crate::definition;
 use crate::kind::Kind;
 use crate::kinds::customresourcedefinition::{CustomResourceDefinition, status};
 
@@ -28,7 +28,7 @@ fn widgets(schema: Value) -> Value {
 }
 
 fn served(mut definition: Value) -> Vec<Arc<Kind>> {
-    crate::kind::Strategy::default(&CustomResourceDefinition, &mut definition);
+    crate::strategy::Strategy::default(&CustomResourceDefinition, &mut definition);
     status::settle(std::slice::from_mut(&mut definition), jiff::Timestamp::UNIX_EPOCH);
     definition::kinds(&definition).unwrap()
 }

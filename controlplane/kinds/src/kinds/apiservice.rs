@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::look::{EditFields, Look};
 use super::{check, show};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const STATUSES: &[&str] = &["True", "False", "Unknown"];
 

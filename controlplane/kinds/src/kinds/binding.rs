@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::check;
 use super::look::Look;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for Bindings.
 #[derive(Debug)]

@@ -8,9 +8,8 @@ use serde_json::Value;
 
 use super::check;
 use super::look::{Look, Repeats};
+use crate::custom::conversion::REVIEW_VERSIONS;
 
-/// The supported versions of AdmissionReview and ConversionReview.
-pub const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const FORM: &str = "; desired format: https://host[/path]";
 
 /// Checks a `clientConfig`: it has either a URL or a Service.

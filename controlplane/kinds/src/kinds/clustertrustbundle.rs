@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::certificatesigningrequest::signer_name;
 use super::look::Look as _;
 use super::{check, show};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const BUNDLE_BYTES_MAX: usize = 1 << 20;
 

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::look::Look;
 use super::show;
 use super::table::{NAME, text};
-use crate::kind::{Column, Strategy};
+use crate::strategy::{Column, Strategy};
 
 pub(crate) const COLUMNS: &[Column] = &[
     NAME,

@@ -9,7 +9,7 @@ use super::check;
 use super::equality::changed;
 use super::look::Look;
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The most bytes that the values of a ConfigMap or Secret may have together.
 pub(crate) const DATA_BYTES_MAX: usize = 1024 * 1024;

@@ -13,7 +13,7 @@ use super::job;
 use super::look::{EditFields, Look};
 use super::pod::{defaults, warning};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// Longest name: the jobs' names add eleven characters to it.
 const NAME_MAX: usize = 52;

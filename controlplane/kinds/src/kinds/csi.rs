@@ -10,7 +10,7 @@ use super::look::{EditFields, Look, Repeats, same};
 use super::pod::resources::amount;
 use super::pod::volume_check::driver_name;
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const NODE_ID_MAX: usize = 256;
 const SECONDS_MIN: i64 = 600;

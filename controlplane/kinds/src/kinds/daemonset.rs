@@ -14,7 +14,7 @@ use super::look::{EditFields, Look};
 use super::pod::{defaults, warning};
 use super::show;
 use super::template::{self, Owner};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 

@@ -13,7 +13,7 @@ use super::look::{EditFields, Look, bump_generation_if};
 use super::pod::{defaults, warning};
 use super::show;
 use super::template::{self, Owner};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for Deployments.
 #[derive(Debug)]

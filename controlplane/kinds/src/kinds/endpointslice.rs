@@ -10,7 +10,7 @@ use super::check;
 use super::equality;
 use super::look::{EditFields, Look, Repeats, bump_generation_if};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const ENDPOINTS_MAX: usize = 1000;
 const ADDRESSES_MAX: usize = 100;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::check;
 use super::look::{EditFields, Look};
 use super::show::{self, UNKNOWN, or};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for core/v1 Events.
 #[derive(Debug)]

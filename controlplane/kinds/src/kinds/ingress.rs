@@ -8,7 +8,7 @@ use super::check;
 use super::equality::bump_generation_for;
 use super::look::{EditFields, Look};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for Ingresses.
 #[derive(Debug)]

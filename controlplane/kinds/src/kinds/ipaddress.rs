@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::look::{EditFields, Look};
 use super::table::{AGE, NAME, text};
 use super::{check, show};
-use crate::kind::{Column, Strategy};
+use crate::strategy::{Column, Strategy};
 
 pub(crate) const IP_ADDRESS: &[Column] =
     &[NAME, text("ParentRef", "The object that has the address."), AGE];

@@ -14,7 +14,7 @@ use super::jobstatus::{self, has_condition};
 use super::look::{EditFields, Look};
 use super::pod::{self, defaults};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
 /// The generated pod labels, each with the metadata field that supplies its value.

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::check;
 use super::look::Look;
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for Leases.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use super::look::{EditFields, Look, Repeats};
 use super::pod::resource_check::{container_resource, may_overcommit, resource_name};
 use super::pod::resources::{amount, round_lists};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const FIELDS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
 

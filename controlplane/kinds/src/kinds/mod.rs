@@ -9,7 +9,6 @@ pub mod admissionpolicy;
 pub mod apiservice;
 pub mod binding;
 pub mod certificatesigningrequest;
-pub(crate) mod check;
 pub mod client_config;
 mod clustertrustbundle;
 pub mod componentstatus;
@@ -55,11 +54,9 @@ pub mod secret;
 pub mod served;
 pub mod service;
 pub mod serviceaccount;
-pub mod show;
 pub mod statefulset;
 pub mod storageclass;
 mod storageversionmigration;
-pub(crate) mod table;
 pub(crate) mod template;
 pub mod usage;
 pub mod volumeattachment;
@@ -67,6 +64,8 @@ pub mod volumeattributesclass;
 pub mod webhookconfiguration;
 
 pub(crate) use kijabi_model::{equality, look};
+
+use crate::{check, show, table};
 
 /// Prepares an update through `/status` that can change nothing else.
 fn keep_all_but_status(object: &mut serde_json::Value, old: &serde_json::Value) {

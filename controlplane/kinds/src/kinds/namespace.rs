@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::check;
 use super::look::{EditFields, Look};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The finalizer that keeps a namespace until it is empty.
 pub const FINALIZER: &str = "kubernetes";

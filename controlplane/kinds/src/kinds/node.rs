@@ -12,7 +12,7 @@ use super::check;
 use super::look::{EditFields, Look, Repeats, same};
 use super::pod::resources::round_lists;
 use super::show::{self, NONE, UNKNOWN, or};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for Nodes.
 #[derive(Debug)]

@@ -13,7 +13,7 @@ use super::golang;
 use super::look::{EditFields, Look};
 use super::pod::resources::{amount, round_lists, round_up};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 pub(crate) use kijabi_model::well_known::STORAGE_CLASS as CLASS_NOTE;
 
 pub(crate) const MODES_SORTED: &[&str] = &["Block", "Filesystem"];

@@ -11,7 +11,7 @@ use super::golang;
 use super::look::{EditFields, Look};
 use super::show;
 use super::template;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for PodDisruptionBudgets.
 #[derive(Debug)]

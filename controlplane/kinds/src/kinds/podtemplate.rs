@@ -9,7 +9,7 @@ use super::equality::bump_generation_for;
 use super::look::{EditFields, Look};
 use super::pod::{self, defaults};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for PodTemplates.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::check;
 use super::look::{EditFields, Look};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const USER_VALUE_MAX: i64 = 1_000_000_000;
 /// The classes that every cluster has, with their values.

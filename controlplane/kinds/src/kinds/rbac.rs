@@ -10,7 +10,7 @@ use super::check;
 use super::golang;
 use super::look::{EditFields, Look, same};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 

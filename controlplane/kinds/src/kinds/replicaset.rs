@@ -12,7 +12,7 @@ use super::look::{EditFields, Look};
 use super::pod::{defaults, warning};
 use super::show;
 use super::template::{self, Owner};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for ReplicaSets.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use super::look::{EditFields, Look};
 use super::pod::{self, defaults, warning};
 use super::show;
 use super::template;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for ReplicationControllers.
 #[derive(Debug)]

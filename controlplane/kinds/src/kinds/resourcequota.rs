@@ -12,7 +12,7 @@ use super::look::{EditFields, Look};
 use super::pod::resource_check;
 use super::pod::resources::round_lists;
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for ResourceQuotas.
 #[derive(Debug)]

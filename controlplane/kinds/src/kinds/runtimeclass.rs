@@ -10,7 +10,7 @@ use super::check;
 use super::look::{Look, Repeats};
 use super::pod::{placement_check, resource_check};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for RuntimeClasses.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use super::check;
 use super::configmap::{DATA_BYTES_MAX, decoded_length, validate_immutable};
 use super::look::{EditFields, Look};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for Secrets.
 #[derive(Debug)]

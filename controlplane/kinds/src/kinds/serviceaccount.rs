@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::look::{EditFields, Look};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for ServiceAccounts.
 #[derive(Debug)]

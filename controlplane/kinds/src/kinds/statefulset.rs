@@ -17,7 +17,7 @@ use super::persistentvolumeclaim::{claim_spec, default_claim_spec};
 use super::pod::{defaults, warning};
 use super::show;
 use super::template::{self, Owner};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// Fields of the spec that an update may change.
 const MUTABLE_FIELDS: &[&str] = &[

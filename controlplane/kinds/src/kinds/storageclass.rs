@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::check;
 use super::look::{EditFields, Look, Repeats};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const PARAMETERS_MAX: usize = 512;
 const PARAMETER_BYTES_MAX: usize = 256 * 1024;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::conditions::{self, is_true};
 use super::look::{EditFields as _, Look as _};
 use super::{check, show};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 #[derive(Debug)]
 pub(crate) struct StorageVersionMigration;

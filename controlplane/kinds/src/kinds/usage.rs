@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::look::Look;
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for NodeMetrics.
 #[derive(Debug)]

@@ -11,7 +11,7 @@ use super::look::{EditFields, Look};
 use super::persistentvolume::inline_spec;
 use super::pod::volume_check::driver_name;
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const METADATA_BYTES_MAX: usize = 256 * 1024;
 const MESSAGE_BYTES_MAX: usize = 1024;

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::look::{Look, same};
 use super::show;
 use super::storageclass::{parameters, provisioner};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for VolumeAttributesClasses.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use super::admission_expression::match_conditions;
 use super::equality::bump_generation_for;
 use super::look::{EditFields, Look, Repeats};
 use super::{admission_rule, check, client_config, show};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const NO_SIDE_EFFECTS: &[&str] = &["None", "NoneOnDryRun"];
 const SIDE_EFFECTS: &[&str] = &["None", "NoneOnDryRun", "Some", "Unknown"];

@@ -71,7 +71,7 @@ fn columns(kind: &Kind) -> Value {
     if let Some(custom) = &kind.custom {
         return custom.column_definitions();
     }
-    let column = |column: &kijabi_kinds::kind::Column| {
+    let column = |column: &kijabi_kinds::strategy::Column| {
         json!({
             "name": column.name,
             "type": column.kind,

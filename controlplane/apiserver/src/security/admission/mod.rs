@@ -42,9 +42,10 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use kijabi_common::ip::{Dual, Family};
-use kijabi_kinds::kind::{Kind, Strategy};
+use kijabi_kinds::kind::Kind;
 use kijabi_kinds::kinds::service::WithFamilies;
 use kijabi_kinds::policy::{MutatingPolicy, ValidatingPolicy};
+use kijabi_kinds::strategy::Strategy;
 use serde_json::Value;
 
 use crate::backend::cache::View;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kijabi_kinds::custom::definition::kinds;
+use kijabi_kinds::definition::kinds;
 use kijabi_kinds::kind::Kind;
 use serde_json::Value;
 

@@ -6,9 +6,10 @@ use kijabi_model::name;
 use serde_json::Value;
 
 use crate::admission_env::{OptionalVars, add_variable, variable_type};
+use crate::check;
 use crate::kinds::admission_expression::{expression, match_conditions};
+use crate::kinds::admission_rule;
 use crate::kinds::look::{Look as _, Repeats};
-use crate::kinds::{admission_rule, check};
 
 const ACTIONS: &[&str] = &["Audit", "Deny", "Warn"];
 const REASONS: &[&str] = &["Forbidden", "Invalid", "RequestEntityTooLarge"];

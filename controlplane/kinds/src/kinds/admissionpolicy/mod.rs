@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::equality::bump_generation_for;
 use super::look::{EditFields, Look, same};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for admission policies.
 #[derive(Debug)]

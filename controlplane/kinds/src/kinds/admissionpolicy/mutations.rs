@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::check::{common, reference, validate_operations, variables};
 use crate::admission_env::{OptionalVars, mutation_type};
+use crate::check;
 use crate::kinds::admission_expression::expression;
-use crate::kinds::check;
 use crate::kinds::look::Look as _;
 
 /// `DELETE` is absent: there is no object to mutate.

@@ -10,7 +10,7 @@ use kijabi_model::name;
 use serde_json::Value;
 
 use super::{APPROVED, DENIED, FAILED, conditions, of_type};
-use crate::kinds::check::{invalid, too_long};
+use crate::check::{invalid, too_long};
 use crate::kinds::look::{Look, Repeats};
 
 const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";

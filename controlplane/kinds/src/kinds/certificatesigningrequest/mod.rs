@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::look::{EditFields, Look};
 use super::{check as common, show};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 use check::Endpoint;
 pub(crate) use check::signer_name;
 

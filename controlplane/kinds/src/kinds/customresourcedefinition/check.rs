@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::schema;
 use super::status::is_true;
-use crate::kinds::check::{immutable, one_of};
+use crate::check::{immutable, one_of};
 use crate::kinds::client_config;
 use crate::kinds::look::{Look, same};
 
@@ -334,7 +334,7 @@ fn validate_selectable(fields: &[Value], schema: &Value, path: &str) -> Vec<Fiel
         }
     }
     if known.len() > SELECTABLE_MAX {
-        errors.push(crate::kinds::check::too_many(path, known.len(), SELECTABLE_MAX));
+        errors.push(crate::check::too_many(path, known.len(), SELECTABLE_MAX));
     }
     errors
 }

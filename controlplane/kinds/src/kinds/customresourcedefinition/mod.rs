@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::equality::bump_generation_for;
 use super::look::{EditFields, Look};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// Keeps a CRD until its custom resources are deleted.
 pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";

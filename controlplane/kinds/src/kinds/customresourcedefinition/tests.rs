@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{CustomResourceDefinition, status};
 use crate::catalogue;
-use crate::kind::Strategy as _;
+use crate::strategy::Strategy as _;
 
 fn definition(name: &str, spec: Value) -> Value {
     let known =

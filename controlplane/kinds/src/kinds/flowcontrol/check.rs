@@ -5,7 +5,7 @@ use kijabi_model::name;
 use serde_json::Value;
 
 use super::defaults::{self, EXEMPT};
-use crate::kinds::check;
+use crate::check;
 use crate::kinds::equality::same_at;
 use crate::kinds::golang;
 use crate::kinds::look::{Look as _, Repeats};

@@ -129,7 +129,7 @@ pub fn suggested_schemas() -> Vec<Value> {
 mod tests {
     use super::super::{FlowSchema, PriorityLevelConfiguration};
     use super::*;
-    use crate::kind::Strategy;
+    use crate::strategy::Strategy;
 
     #[test]
     fn defaults_are_valid_and_complete() {

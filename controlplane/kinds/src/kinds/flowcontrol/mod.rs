@@ -13,7 +13,7 @@ use super::equality::bump_generation_for;
 use super::look::{EditFields, Look};
 use super::show;
 use super::table::{AGE, NAME, text};
-use crate::kind::{Column, Strategy};
+use crate::strategy::{Column, Strategy};
 
 pub(crate) const FLOW_SCHEMA: &[Column] = &[
     NAME,

@@ -35,7 +35,7 @@ enum ApiVersion {
 /// Validates a spec. `old` is the stored spec on update.
 pub(super) fn spec(spec: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let (least, most) = (spec.int_opt("minReplicas"), spec.int("maxReplicas"));
-    let mut errors = crate::kinds::check::not_negative("spec.minReplicas", &spec["minReplicas"]);
+    let mut errors = crate::check::not_negative("spec.minReplicas", &spec["minReplicas"]);
     if most == 0 {
         errors.push(FieldError::required("spec.maxReplicas", "must be set and greater than 0"));
     } else if most < 0 {

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::check as common;
 use super::look::{EditFields, Look};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for autoscaling/v2 HorizontalPodAutoscalers.
 #[derive(Debug)]

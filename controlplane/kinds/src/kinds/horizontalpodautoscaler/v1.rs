@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use super::super::golang;
 use super::super::look::{EditFields, Look};
 use super::{HorizontalPodAutoscaler, cpu_metric};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for autoscaling/v1 HorizontalPodAutoscalers.
 #[derive(Debug)]

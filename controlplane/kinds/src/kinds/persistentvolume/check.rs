@@ -3,7 +3,7 @@
 use kijabi_model::field::FieldError;
 use serde_json::{Map, Value};
 
-use crate::kinds::check;
+use crate::check;
 use crate::kinds::look::Look;
 use crate::kinds::persistentvolumeclaim::{MODES_SORTED, modes};
 use crate::kinds::pod::placement_check::node_selector;

@@ -18,7 +18,7 @@ use super::pod::defaults::plugin_volume;
 use super::pod::resources::round_lists;
 use super::pod::warning::DEPRECATED_LABELS;
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const MOUNT_OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
 const LAST_CHANGE: &str = "lastPhaseTransitionTime";

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::volume_check::descending_path;
 use super::{CONTAINER_LISTS, all_containers, placement_check};
-use crate::kinds::check;
+use crate::check;
 use crate::kinds::look::{EditFields, Look};
 pub(super) use kijabi_model::well_known::{APPARMOR, MIRROR, SECCOMP_CONTAINER, SECCOMP_POD};
 

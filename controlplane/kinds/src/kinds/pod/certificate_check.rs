@@ -4,10 +4,11 @@ use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::volume_check::local_path;
+use crate::check;
 use crate::kinds::certificatesigningrequest::signer_name;
+use crate::kinds::clustertrustbundle;
 use crate::kinds::look::Look as _;
 use crate::kinds::podcertificaterequest::{SECONDS_MIN, seconds_max, user_annotations};
-use crate::kinds::{check, clustertrustbundle};
 
 /// The fields of a `podCertificate` that name files.
 pub(super) const FILES: [&str; 3] = ["credentialBundlePath", "keyPath", "certificateChainPath"];

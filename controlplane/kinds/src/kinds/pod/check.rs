@@ -9,7 +9,7 @@ use super::{
     annotations, container_check, env_check, os_check, placement_check, resource_check,
     security_check, volume_check,
 };
-use crate::kinds::check;
+use crate::check;
 use crate::kinds::look::{Look, Repeats};
 
 /// Validates a new pod, except for `metadata`.

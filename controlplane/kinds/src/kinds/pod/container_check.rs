@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::volume_check::{descending_path, no_backsteps};
 use super::{check::required_enum, env_check, probe_check, resource_check, security_check};
-use crate::kinds::check;
+use crate::check;
 use crate::kinds::look::Look;
 
 /// The valid volumes of a pod, by name.

@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::all_containers;
 use super::resources::amount;
 use super::volume_check::no_backsteps;
-use crate::kinds::check;
+use crate::check;
 use crate::kinds::look::Look;
 
 /// The fields available to environment variables.

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::annotations::MIRROR;
 use super::check;
-use crate::kinds::check::only_new;
+use crate::check::only_new;
 use crate::kinds::equality::{bump_generation_for, same_at};
 use crate::kinds::golang;
 use crate::kinds::look::{EditFields, Look};

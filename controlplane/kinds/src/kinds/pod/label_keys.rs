@@ -6,7 +6,7 @@ use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::placement_check::{PREFERRED, REQUIRED};
-use crate::kinds::check;
+use crate::check;
 use crate::kinds::look::{EditFields, Look};
 
 const LISTS: [(&str, &str); 2] = [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")];

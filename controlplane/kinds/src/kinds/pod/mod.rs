@@ -30,7 +30,7 @@ use serde_json::{Value, json};
 
 use super::equality::bump_generation_for;
 use super::look::{EditFields, Look};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 pub use ephemeral::{prepare_ephemeral, validate_ephemeral};
 pub(crate) use kijabi_model::pod_resources as resources;

@@ -7,7 +7,7 @@ use regex::Regex;
 use serde_json::Value;
 
 use super::all_containers;
-use crate::kinds::check;
+use crate::check;
 use crate::kinds::look::Look;
 
 const LINUX_OF_SPEC: &[&str] = &["hostUsers", "hostPID", "hostIPC", "shareProcessNamespace"];

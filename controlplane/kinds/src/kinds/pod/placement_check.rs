@@ -7,7 +7,7 @@ use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::label_keys;
-use crate::kinds::check;
+use crate::check;
 use crate::kinds::look::{Look, Repeats};
 use crate::kinds::node;
 

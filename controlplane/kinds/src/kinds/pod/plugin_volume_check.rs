@@ -7,7 +7,7 @@ use kijabi_model::field::FieldError;
 use regex::Regex;
 use serde_json::Value;
 
-use crate::kinds::check;
+use crate::check;
 use crate::kinds::look::Look;
 
 static ISCSI_NAME: LazyLock<Regex> = LazyLock::new(|| {

@@ -4,7 +4,7 @@
 use kijabi_model::field::FieldError;
 use serde_json::Value;
 
-use crate::kinds::check;
+use crate::check;
 use crate::kinds::look::Look;
 
 /// The three probes of a container.

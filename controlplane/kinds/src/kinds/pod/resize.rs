@@ -4,8 +4,8 @@ use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::resources::qos_class;
-use crate::kinds::check;
-use crate::kinds::check::only_new;
+use crate::check;
+use crate::check::only_new;
 use crate::kinds::equality::bump_generation_for;
 use crate::kinds::look::{EditFields, Look, same};
 

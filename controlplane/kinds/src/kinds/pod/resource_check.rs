@@ -10,7 +10,7 @@ use kijabi_model::quantity::Quantity;
 use serde_json::Value;
 
 use super::resources::{amount, of_containers};
-use crate::kinds::check;
+use crate::check;
 use crate::kinds::look::Look;
 
 const STANDARD: &[&str] = &[

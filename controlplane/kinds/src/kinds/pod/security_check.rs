@@ -7,8 +7,9 @@ use serde_json::Value;
 
 use super::volume_check::descending_path;
 use super::{all_containers, os_check};
+use crate::check;
+use crate::kinds::golang;
 use crate::kinds::look::{Look, Repeats};
-use crate::kinds::{check, golang};
 
 const ID_MAX: i64 = i32::MAX as i64;
 const PROFILE_BYTES_MAX: usize = 4095;

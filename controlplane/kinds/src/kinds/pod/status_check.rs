@@ -6,7 +6,7 @@ use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::annotations;
-use crate::kinds::check;
+use crate::check;
 use crate::kinds::look::{Look, Repeats};
 
 const NOT_NEGATIVE: &str = "must be a non-negative integer";

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::kinds::look::Look;
-use crate::kinds::show;
+use crate::show;
 
 /// The READY, STATUS and RESTARTS of a pod.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::annotations;
 use super::placement_check::REQUIRED;
-use crate::kinds::check;
+use crate::check;
 use crate::kinds::equality::same_at;
 use crate::kinds::golang;
 use crate::kinds::look::{EditFields, Look};

@@ -11,7 +11,7 @@ use super::container_check::Volumes;
 use super::env_check::{FILE_FIELDS, field_ref, resource_ref};
 use super::plugin_volume_check::plugin_source;
 use super::resources::amount;
-use crate::kinds::check;
+use crate::check;
 use crate::kinds::look::Look;
 use crate::kinds::persistentvolumeclaim::claim_spec;
 

@@ -12,7 +12,7 @@ use super::annotations::{APPARMOR, SECCOMP_CONTAINER, SECCOMP_POD};
 use super::placement_check::{PREFERRED, REQUIRED};
 use super::resources::amount;
 use super::volume_warning;
-use crate::kinds::check;
+use crate::check;
 use crate::kinds::look::{Look, Repeats};
 
 const NULL_SELECTOR: &str = "labelSelector: a null labelSelector results in matching no pod";

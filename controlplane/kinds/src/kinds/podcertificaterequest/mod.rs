@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::certificatesigningrequest::signer_name;
 use super::look::{EditFields as _, Look as _};
 use super::{check, show};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The minimum lifetime of a certificate.
 pub(super) const SECONDS_MIN: i64 = 3_600;

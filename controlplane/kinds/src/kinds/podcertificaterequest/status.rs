@@ -6,8 +6,9 @@ use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::{SECONDS_MIN, requested_key};
+use crate::kinds::conditions;
 use crate::kinds::look::{Look as _, same};
-use crate::kinds::{check, conditions, show};
+use crate::{check, show};
 
 const VERDICTS: [&str; 3] = ["Issued", "Denied", "Failed"];
 const CHAIN: &str = "status.certificateChain";

@@ -4,7 +4,7 @@ use kijabi_model::field::FieldError;
 use kijabi_model::quantity::Quantity;
 use serde_json::Value;
 
-use crate::kinds::check;
+use crate::check;
 use crate::kinds::look::Look as _;
 use crate::kinds::pod::amount;
 

@@ -9,9 +9,9 @@ use super::{
     ITEMS_MAX, TAINT_EFFECTS, TAINTS_MAX, claim_status, each, each_unique, validate_configuration,
     validate_label_field, validate_qualified_name, validate_selector, validate_taint_value,
 };
-use crate::kind::Strategy;
 use crate::kinds::look::{EditFields, Look};
-use crate::kinds::{check, show};
+use crate::strategy::Strategy;
+use crate::{check, show};
 
 const SUBREQUESTS_MAX: usize = 8;
 

@@ -8,7 +8,7 @@ use super::{
     ITEMS_MAX, each, each_unique, required_enum, validate_configuration, validate_label_field,
     validate_payload, validate_pool_name,
 };
-use crate::kinds::check;
+use crate::check;
 use crate::kinds::equality::same_at;
 use crate::kinds::look::{Look, Repeats};
 use crate::kinds::pod::placement_check::node_selector;

@@ -18,7 +18,7 @@ use super::look::{EditFields, Look, Repeats};
 use super::pod::resource_check::is_extended;
 use super::pod::volume_check::driver_name;
 use super::{check, show};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The limit of most lists: requests, selectors, constraints, configurations, results.
 const ITEMS_MAX: usize = 32;

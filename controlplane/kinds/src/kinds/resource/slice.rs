@@ -9,12 +9,12 @@ use super::{
     ITEMS_MAX, TAINTS_MAX, capacity, each, each_unique, validate_binding_conditions,
     validate_label_field, validate_pool_name, validate_qualified_name, validate_taint,
 };
-use crate::kind::Strategy;
 use crate::kinds::equality::bump_generation_for;
 use crate::kinds::look::{EditFields, Look};
 use crate::kinds::pod::placement_check::node_selector;
 use crate::kinds::pod::volume_check::driver_name;
-use crate::kinds::{check, show};
+use crate::strategy::Strategy;
+use crate::{check, show};
 
 const DEVICES_MAX: usize = 128;
 const COUNTER_SETS_MAX: usize = 8;

@@ -5,11 +5,12 @@ use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::{validate_label_field, validate_pool_name, validate_taint};
-use crate::kind::Strategy;
 use crate::kinds::equality::bump_generation_for;
 use crate::kinds::look::{EditFields as _, Look as _};
 use crate::kinds::pod::volume_check::driver_name;
-use crate::kinds::{check, conditions, keep_all_but_status, show};
+use crate::kinds::{conditions, keep_all_but_status};
+use crate::strategy::Strategy;
+use crate::{check, show};
 
 const CONDITIONS_MAX: usize = 8;
 

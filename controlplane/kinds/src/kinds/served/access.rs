@@ -2,7 +2,8 @@
 
 use super::{COMMON, CREATE, STATUS_VERBS, status, subresource};
 use crate::kind::Kind;
-use crate::kinds::{self, table};
+use crate::kinds;
+use crate::table;
 
 // Like Bindings, reviews are created but never stored.
 pub(super) const SELF_SUBJECT_REVIEW: Kind = Kind {

@@ -3,7 +3,8 @@
 
 use super::{COMMON, status};
 use crate::kind::Kind;
-use crate::kinds::{self, table};
+use crate::kinds;
+use crate::table;
 
 pub(super) const EVENT: Kind = Kind {
     group: "events.k8s.io",

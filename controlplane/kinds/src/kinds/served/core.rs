@@ -2,7 +2,8 @@
 
 use super::{COMMON, CONNECT, CREATE, PROXY, SCALE, STATUS_VERBS, status, subresource};
 use crate::kind::Kind;
-use crate::kinds::{self, table};
+use crate::kinds;
+use crate::table;
 
 // Bindings are never stored: the resource has no verb but `create`, and no storage prefix.
 pub(super) const BINDING: Kind = Kind {

@@ -2,7 +2,8 @@
 
 use super::{COMMON, status};
 use crate::kind::Kind;
-use crate::kinds::{self, table};
+use crate::kinds;
+use crate::table;
 
 pub(super) const API_SERVICE: Kind = Kind {
     group: "apiregistration.k8s.io",

@@ -3,7 +3,7 @@
 use super::{COMMON, status};
 use crate::kind::Kind;
 use crate::kinds::resource::{self, claim, slice};
-use crate::kinds::table::{AGE, NAME, text};
+use crate::table::{AGE, NAME, text};
 
 pub(super) const DEVICE_CLASS: Kind = Kind {
     group: "resource.k8s.io",

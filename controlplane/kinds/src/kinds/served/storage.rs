@@ -2,7 +2,8 @@
 
 use super::{COMMON, status};
 use crate::kind::Kind;
-use crate::kinds::{self, table};
+use crate::kinds;
+use crate::table;
 
 pub(super) const PERSISTENT_VOLUME_CLAIM: Kind = Kind {
     kind: "PersistentVolumeClaim",

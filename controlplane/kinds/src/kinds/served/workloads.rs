@@ -2,7 +2,8 @@
 
 use super::{COMMON, SCALE, status};
 use crate::kind::Kind;
-use crate::kinds::{self, table};
+use crate::kinds;
+use crate::table;
 
 pub(super) const CONTROLLER_REVISION: Kind = Kind {
     group: "apps",

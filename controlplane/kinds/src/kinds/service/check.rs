@@ -6,8 +6,9 @@ use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::{is_externally_accessible, is_headless, needs_health_check_port};
+use crate::check;
+use crate::kinds::golang;
 use crate::kinds::look::Look;
-use crate::kinds::{check, golang};
 
 // Differs from Kubernetes: it no longer refuses this port. Load balancers here use the nodes'
 // addresses.
@@ -259,8 +260,8 @@ fn validate_traffic(spec: &Value) -> Vec<FieldError> {
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::kind::Strategy;
     use crate::kinds::service::Service;
+    use crate::strategy::Strategy;
 
     fn shown(spec: Value) -> Vec<String> {
         let mut object = json!({"spec": spec});

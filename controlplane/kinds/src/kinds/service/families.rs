@@ -9,7 +9,7 @@ use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::{is_headless, needs_cluster_ip};
-use crate::kinds::check;
+use crate::check;
 use crate::kinds::look::{EditFields, Look, Repeats};
 
 const POLICY: &str = "ipFamilyPolicy";

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::look::{EditFields, Look, same};
 use super::show::{self, NONE, or};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for Services in an IPv4-only cluster.
 #[derive(Debug)]

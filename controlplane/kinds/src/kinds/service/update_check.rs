@@ -6,7 +6,7 @@ use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::{is_headless, needs_health_check_port};
-use crate::kinds::check;
+use crate::check;
 use crate::kinds::look::{Look, same};
 
 /// Checks an update, and the new Service as a whole.

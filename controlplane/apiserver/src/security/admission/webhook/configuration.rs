@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use kijabi_kinds::kinds::client_config::REVIEW_VERSIONS;
+use kijabi_kinds::custom::conversion::REVIEW_VERSIONS;
 use kijabi_kinds::policy::Conditions;
 use kijabi_model::selector::SelectorError;
 use parking_lot::RwLock;

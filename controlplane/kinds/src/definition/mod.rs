@@ -2,23 +2,23 @@
 //!
 //! Names come from `status.acceptedNames`, so a CRD whose names were not accepted is not served.
 
+mod names;
+
 use std::sync::{Arc, OnceLock};
 
 use kijabi_model::codec::excerpt::Fields;
 use serde_json::Value;
 
-use super::conversion::Conversion;
-use super::schema::Schema;
-use super::{Column, Custom, Scale, VersionSchema, names, path};
+use crate::custom::conversion::Conversion;
+use crate::custom::schema::Schema;
+use crate::custom::{Column, Custom, Scale, VERBS, VersionSchema, path};
 use crate::kind::{Kind, by_priority};
 use crate::kinds::binding::Binding;
 use crate::kinds::customresourcedefinition::status;
 use crate::kinds::look::Look as _;
 use crate::kinds::served::KINDS;
-use crate::kinds::table;
+use crate::table;
 
-pub(crate) const VERBS: &[&str] =
-    &["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
 /// The verbs that discovery lists for a terminating CRD. Existing objects can still be updated, so
 /// that their finalizers can be removed.
 const VERBS_TERMINATING: &[&str] = &["delete", "deletecollection", "get", "list", "watch"];

@@ -5,12 +5,11 @@
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use kijabi_model::equality::changed;
 use kijabi_model::field::{FieldError, Reason};
+use kijabi_model::look::{Look, same};
 use kijabi_model::name as text;
 use serde_json::Value;
-
-use super::equality::changed;
-use super::look::{Look, same};
 
 pub(crate) const NOT_NEGATIVE: &str = "must be greater than or equal to 0";
 pub(crate) const IMMUTABLE: &str = "field is immutable";

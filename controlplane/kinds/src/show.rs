@@ -1,9 +1,8 @@
 //! Formats table cells for `kubectl get`: ages, selectors and truncated lists.
 
 use jiff::Timestamp;
+use kijabi_model::look::Look;
 use serde_json::Value;
-
-use super::look::Look;
 
 pub(crate) const NONE: &str = "<none>";
 pub(crate) const UNKNOWN: &str = "<unknown>";

@@ -1,7 +1,7 @@
 //! The column definitions of the storage kinds.
 
 use super::{AGE, NAME, flag, number, text, wide};
-use crate::kind::Column;
+use crate::strategy::Column;
 
 pub(crate) const PERSISTENT_VOLUME: &[Column] = &[
     NAME,
