@@ -6,12 +6,11 @@ use std::path::Path;
 use super::{files, root};
 
 /// Addresses below `docs/` that released programs or their files print.
-const RELEASED: [&str; 5] = [
+const RELEASED: [&str; 4] = [
     "cluster.md",
     "design/building.md#the-profile",
     "migrate.md#encrypted-secrets",
     "monitoring.md",
-    "node.md",
 ];
 
 fn read(page: &Path) -> String {
