@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use clap::{ArgAction, Args};
-use kijabi_apiserver::authz::{AuthorizationConfig, Mode, WebhookConfig};
-use kijabi_apiserver::certificates::TlsConfig;
+use kijabi_apiserver::security::authz::{AuthorizationConfig, Mode, WebhookConfig};
+use kijabi_apiserver::serve::certificates::TlsConfig;
 use kijabi_apiserver::{ClusterDefaults, Config};
 
 use super::kube::{apis, boolean};

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser};
 use kijabi_apiserver::Config;
-use kijabi_apiserver::admission::AdmissionConfig;
-use kijabi_apiserver::audit::AuditConfig;
-use kijabi_apiserver::authn::front_proxy::RequestHeaders;
-use kijabi_apiserver::authn::{AuthenticationConfig, Oidc};
-use kijabi_apiserver::storage::StoreOverride;
+use kijabi_apiserver::backend::storage::StoreOverride;
+use kijabi_apiserver::security::admission::AdmissionConfig;
+use kijabi_apiserver::security::audit::AuditConfig;
+use kijabi_apiserver::security::authn::front_proxy::RequestHeaders;
+use kijabi_apiserver::security::authn::{AuthenticationConfig, Oidc};
 use kijabi_store_client::TlsFiles;
 
 /// How an API server knows users, and what it keeps of them.

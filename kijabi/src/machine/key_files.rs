@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
-use kijabi_apiserver::storage::Encryption;
+use kijabi_apiserver::backend::storage::Encryption;
 use kijabi_pki::{PrivateKey, PublicKey, Signer};
 
 use super::settings::Settings;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Secret;
-use kijabi_apiserver::storage::Encryption;
+use kijabi_apiserver::backend::storage::Encryption;
 use kube::Api;
 
 use super::staging::staging;

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use kijabi_apiserver::storage::Encryption;
+use kijabi_apiserver::backend::storage::Encryption;
 use kijabi_common::clock;
 use kijabi_pki::write_private;
 

@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use clap::parser::ValueSource;
 use clap::{Args as _, FromArgMatches as _, ValueHint};
-use kijabi_apiserver::authz::Mode;
+use kijabi_apiserver::security::authz::Mode;
 use kijabi_apiserver::{ClusterDefaults, Config};
 
 use super::{first_paragraph, translate};
@@ -59,7 +59,7 @@ pub(crate) fn parse(arguments: &[String]) -> anyhow::Result<(Config, Vec<String>
         [Mode::Node, Mode::Rbac].iter().all(|it| config.authorization.modes.contains(it)),
         "--authorization-mode must include Node and RBAC, which the cluster's own clients rely on"
     );
-    kijabi_apiserver::tls::check_cipher_suites(&config.tls.cipher_suites)?;
+    kijabi_apiserver::serve::tls::check_cipher_suites(&config.tls.cipher_suites)?;
     Ok((Config { cluster_defaults: ClusterDefaults::Always, ..config }, translated.warnings))
 }
 

@@ -1,6 +1,6 @@
 //! Command lines as envtest, kubeadm, kwok and the CIS benchmark write them.
 
-use kijabi_apiserver::authz::Mode;
+use kijabi_apiserver::security::authz::Mode;
 use kijabi_apiserver::{ClusterDefaults, Config};
 
 use super::*;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kijabi_apiserver::admission::AdmissionConfig;
+use kijabi_apiserver::security::admission::AdmissionConfig;
 
 use super::ledger::{Ledger, Outcome};
 use crate::cli::kube::{apiserver_args, table};
