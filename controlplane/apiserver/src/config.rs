@@ -60,7 +60,7 @@ pub struct Config {
     /// answered 403); if not, it is answered 401. Health and version are open either way.
     pub anonymous_auth: bool,
     /// Service account token issuers. The first issues tokens, and all are accepted. If empty,
-    /// [`Config::issuers`] supplies defaults.
+    /// there are defaults.
     pub service_account_issuers: Vec<String>,
     /// The audiences that tokens for this server must name. Defaults to the issuers.
     pub api_audiences: Vec<String>,
@@ -157,7 +157,7 @@ impl Default for Config {
 
 impl Config {
     /// The token issuers and audiences, with defaults applied.
-    pub fn issuers(&self) -> Issuers {
+    pub(crate) fn issuers(&self) -> Issuers {
         let mut names = self.service_account_issuers.clone();
         if names.is_empty() {
             let short = "https://kubernetes.default.svc".to_owned();

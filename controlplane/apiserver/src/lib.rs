@@ -6,8 +6,8 @@
 
 pub mod backend;
 pub mod base;
-pub mod config;
-pub mod controllers;
+mod config;
+mod controllers;
 #[cfg(test)]
 mod e2e;
 pub mod endpoints;
@@ -17,5 +17,6 @@ pub mod serve;
 #[cfg(test)]
 mod testing;
 
-pub use config::{ClusterDefaults, Config, ServiceRanges};
-pub use serve::apiserver::{ApiServer, StartError};
+pub use config::{ClusterDefaults, Config, PairFiles, ServiceRanges, TlsConfig};
+pub use serve::apiserver::ApiServer;
+pub use serve::start_error::StartError;

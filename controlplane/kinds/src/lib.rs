@@ -13,7 +13,7 @@ pub mod kinds;
 mod levels;
 pub mod openapi;
 pub mod policy;
-pub mod show;
+mod show;
 pub mod strategy;
 mod table;
 mod update;

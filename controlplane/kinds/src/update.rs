@@ -55,12 +55,8 @@ impl Kind {
         errors
     }
 
-    /// Validates an update of the main resource, except for `metadata`.
-    pub fn update_errors(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        self.update_errors_by(self.rules(), object, old)
-    }
-
-    /// Like `update_errors`, with a strategy that depends on the cluster's configuration.
+    /// Validates an update of the main resource, except for `metadata`. `rules` may depend on the
+    /// cluster's configuration.
     pub fn update_errors_by(
         &self,
         rules: &dyn Strategy,
@@ -108,7 +104,10 @@ mod tests {
         let kind = by_kind("node.k8s.io", "v1", "RuntimeClass").unwrap();
         let class = |cpu: &str, handler: &str| json!({"handler": handler, "overhead": {"podFixed": {"cpu": cpu}}});
         let fields = |new, old| -> Vec<String> {
-            kind.update_errors(&new, &old).into_iter().map(|error| error.field).collect()
+            kind.update_errors_by(kind.rules(), &new, &old)
+                .into_iter()
+                .map(|error| error.field)
+                .collect()
         };
         assert!(fields(class("-1", "h"), class("-1", "h")).is_empty());
         assert_eq!(fields(class("-1", "other"), class("-1", "h")), ["handler"]);
@@ -125,6 +124,6 @@ mod tests {
         let mut new = old.clone();
         kind.rules().default(&mut new);
         assert_eq!(new["spec"]["resources"]["requests"]["storage"], "2m");
-        assert_eq!(kind.update_errors(&new, &old), []);
+        assert_eq!(kind.update_errors_by(kind.rules(), &new, &old), []);
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 /// A proposal for extenders, which they amend. All maps are keyed by node name.
 #[derive(Debug, Default)]
-pub struct Advice {
+pub(crate) struct Advice {
     /// The nodes that may take the pod, with the extenders' weighted score.
     pub(crate) feasible: BTreeMap<String, i64>,
     /// Why extenders rejected nodes.

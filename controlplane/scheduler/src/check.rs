@@ -53,7 +53,7 @@ impl<'a> Check<'a> {
 
     /// Runs the filters on a simulated state of the node. Its nominated pods may never arrive, so
     /// the pod must fit both with and without them.
-    pub fn imagined(
+    pub(crate) fn imagined(
         &mut self,
         cluster: &Cluster,
         slot: Slot,
@@ -80,7 +80,7 @@ impl<'a> Check<'a> {
     }
 
     /// Simulates adding `other` to the node at `slot`, or removing it.
-    pub fn moved(&mut self, cluster: &Cluster, slot: Slot, other: &PodInfo, there: bool) {
+    pub(crate) fn moved(&mut self, cluster: &Cluster, slot: Slot, other: &PodInfo, there: bool) {
         let view = View { pod: self.pod, cluster, imagined: None };
         for filter in &mut self.filters {
             filter.moved(view, slot, other, there);

@@ -16,7 +16,7 @@ use crate::eligible::{Eligible, Passed};
 use crate::groups::{Owners, Services};
 use crate::images::Images;
 use crate::node::Node;
-pub use crate::node::Slot;
+pub(crate) use crate::node::Slot;
 use crate::pod::PodInfo;
 use crate::pod_counts::{PodCounts, Query};
 use crate::storage::Storage;
@@ -78,7 +78,7 @@ impl Cluster {
     }
 
     /// Removes a Node object. Its pods stay until they are deleted.
-    pub fn remove_node(&mut self, name: &str) {
+    pub(crate) fn remove_node(&mut self, name: &str) {
         let Some(&slot) = self.by_name.get(name) else { return };
         if let Some(node) = self.nodes[slot].as_mut() {
             self.pod_counts.change_node(node, |node| node.present = false);
@@ -95,7 +95,7 @@ impl Cluster {
     }
 
     /// Assumes a pod on a node before it is bound.
-    pub fn assume(&mut self, pod: Arc<PodInfo>, node: &str) {
+    pub(crate) fn assume(&mut self, pod: Arc<PodInfo>, node: &str) {
         self.put(pod, node, true);
     }
 
@@ -119,7 +119,7 @@ impl Cluster {
     }
 
     /// Records a pod's start time.
-    pub fn set_started(&mut self, uid: &str, at: Timestamp) {
+    pub(crate) fn set_started(&mut self, uid: &str, at: Timestamp) {
         let node = self.placements.get(uid).and_then(|one| self.nodes[one.slot].as_mut());
         if let Some(pod) = node.and_then(|node| node.pods.get_mut(uid)) {
             Arc::make_mut(pod).started = at;
@@ -137,7 +137,7 @@ impl Cluster {
     }
 
     /// Marks a pod as a preemption victim, until the watch says otherwise.
-    pub fn expect_end(&mut self, uid: &str) {
+    pub(crate) fn expect_end(&mut self, uid: &str) {
         let Some(&Placement { slot, assumed }) = self.placements.get(uid) else { return };
         let node = self.node(slot);
         let Some(pod) = node.pods.get(uid) else { return };
@@ -148,7 +148,7 @@ impl Cluster {
 
     /// Nominates an unscheduled pod to a node, which reserves its resources against pods of lower
     /// priority.
-    pub fn promise(&mut self, pod: Arc<PodInfo>, node: &str) {
+    pub(crate) fn promise(&mut self, pod: Arc<PodInfo>, node: &str) {
         self.nominations.insert(pod.uid.clone(), (pod, node.to_owned()));
     }
 
@@ -158,17 +158,17 @@ impl Cluster {
     }
 
     /// Whether any pod is nominated.
-    pub fn has_promises(&self) -> bool {
+    pub(crate) fn has_promises(&self) -> bool {
         !self.nominations.is_empty()
     }
 
     /// A pod's nominated node.
-    pub fn promised(&self, uid: &str) -> Option<&str> {
+    pub(crate) fn promised(&self, uid: &str) -> Option<&str> {
         self.nominations.get(uid).map(|(_, node)| node.as_str())
     }
 
     /// The other nominated pods of equal or higher priority than `pod`, by node.
-    pub fn promised_before(&self, pod: &PodInfo) -> BTreeMap<Slot, Vec<Arc<PodInfo>>> {
+    pub(crate) fn promised_before(&self, pod: &PodInfo) -> BTreeMap<Slot, Vec<Arc<PodInfo>>> {
         let mut all: BTreeMap<Slot, Vec<Arc<PodInfo>>> = BTreeMap::new();
         for (other, node) in self.nominations.values() {
             if other.uid != pod.uid
@@ -182,13 +182,13 @@ impl Cluster {
     }
 
     /// The pods of lower priority than `pod` that are nominated to `node`.
-    pub fn promised_after(&self, pod: &PodInfo, node: &str) -> Vec<Arc<PodInfo>> {
+    pub(crate) fn promised_after(&self, pod: &PodInfo, node: &str) -> Vec<Arc<PodInfo>> {
         let here = self.nominations.values().filter(|(_, promised)| promised == node);
         here.map(|(other, _)| other).filter(|one| one.priority < pod.priority).cloned().collect()
     }
 
     /// Whether the pod is on a node, assumed or confirmed.
-    pub fn holds(&self, uid: &str) -> bool {
+    pub(crate) fn holds(&self, uid: &str) -> bool {
         self.placements.contains_key(uid)
     }
 

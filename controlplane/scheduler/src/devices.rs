@@ -103,7 +103,7 @@ pub(crate) struct Inventory {
 
 impl Devices {
     /// Records a claim, unless a later version that the scheduler wrote itself is known already.
-    pub fn set_claim(&mut self, key: Key, claim: Option<Arc<ResourceClaim>>) {
+    pub(crate) fn set_claim(&mut self, key: Key, claim: Option<Arc<ResourceClaim>>) {
         let version = |claim: &ResourceClaim| {
             claim.metadata.resource_version.as_ref().and_then(|it| it.parse::<u64>().ok())
         };
@@ -148,7 +148,7 @@ impl Devices {
     }
 
     /// Records a rule, or its deletion.
-    pub fn set_rule(&mut self, key: Key, rule: Option<Arc<DeviceTaintRule>>) {
+    pub(crate) fn set_rule(&mut self, key: Key, rule: Option<Arc<DeviceTaintRule>>) {
         let old = self.rules.remove(&key);
         self.rules.extend(rule.clone().map(|rule| (key, rule)));
         if old.as_ref().map(|it| &it.spec) == rule.as_ref().map(|it| &it.spec) {
@@ -162,7 +162,7 @@ impl Devices {
     }
 
     /// Records a slice, or its deletion.
-    pub fn set_slice(&mut self, key: Key, slice: Option<Arc<ResourceSlice>>) {
+    pub(crate) fn set_slice(&mut self, key: Key, slice: Option<Arc<ResourceSlice>>) {
         self.slices.remove(&key);
         if let Some(object) = slice {
             let devices = object.spec.devices.iter().flatten().map(|spec| {

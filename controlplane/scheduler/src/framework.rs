@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::pod::PodInfo;
 
 /// The highest normalized score.
-pub const SCORE_MAX: i64 = 100;
+pub(crate) const SCORE_MAX: i64 = 100;
 
 /// The filter plugins, by their Kubernetes names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,21 +49,21 @@ pub enum Plugin {
 
 /// A set of plugins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PluginSet(u16);
+pub(crate) struct PluginSet(u16);
 
 impl PluginSet {
     /// Adds a plugin.
-    pub fn insert(&mut self, plugin: Plugin) {
+    pub(crate) fn insert(&mut self, plugin: Plugin) {
         self.0 |= 1 << plugin as u16;
     }
 
     /// Whether the set contains `plugin`.
-    pub fn contains(self, plugin: Plugin) -> bool {
+    pub(crate) fn contains(self, plugin: Plugin) -> bool {
         self.0 & (1 << plugin as u16) != 0
     }
 
     /// Whether it is empty.
-    pub fn is_empty(self) -> bool {
+    pub(crate) fn is_empty(self) -> bool {
         self.0 == 0
     }
 }
@@ -85,7 +85,7 @@ pub struct Shortage {
 
 impl Shortage {
     /// Whether any resource is insufficient.
-    pub fn is_any(self) -> bool {
+    pub(crate) fn is_any(self) -> bool {
         self != Self::default()
     }
 
@@ -166,30 +166,30 @@ pub struct Refusal {
 
 impl Refusal {
     /// `Unschedulable`: preemption could help.
-    pub fn resolvable(plugin: Plugin, reason: Reason) -> Self {
+    pub(crate) fn resolvable(plugin: Plugin, reason: Reason) -> Self {
         Self { plugin, reason, resolvable: true }
     }
 
     /// `UnschedulableAndUnresolvable`: preemption cannot help.
-    pub fn unresolvable(plugin: Plugin, reason: Reason) -> Self {
+    pub(crate) fn unresolvable(plugin: Plugin, reason: Reason) -> Self {
         Self { plugin, reason, resolvable: false }
     }
 }
 
 /// The input of plugins.
 #[derive(Clone, Copy, Debug)]
-pub struct View<'a> {
+pub(crate) struct View<'a> {
     /// The pod to place.
-    pub pod: &'a PodInfo,
+    pub(crate) pod: &'a PodInfo,
     /// All nodes.
-    pub cluster: &'a Cluster,
+    pub(crate) cluster: &'a Cluster,
     /// A simulated node that overrides the one at its slot.
-    pub imagined: Option<(Slot, &'a Node)>,
+    pub(crate) imagined: Option<(Slot, &'a Node)>,
 }
 
 impl<'a> View<'a> {
     /// The node at `slot`.
-    pub fn node(&self, slot: Slot) -> &'a Node {
+    pub(crate) fn node(&self, slot: Slot) -> &'a Node {
         match self.imagined {
             Some((at, node)) if at == slot => node,
             _ => self.cluster.node(slot),
@@ -198,7 +198,7 @@ impl<'a> View<'a> {
 }
 
 /// A filter prepared for one pod.
-pub trait Filter {
+pub(crate) trait Filter {
     /// Checks whether the pod fits on the node at `slot`.
     fn filter(&self, view: View<'_>, slot: Slot) -> Result<(), Refusal>;
 
@@ -219,7 +219,7 @@ pub trait Filter {
 }
 
 /// A score prepared for one pod and the nodes that passed the filters.
-pub trait Score {
+pub(crate) trait Score {
     /// The raw score of the node at `slot`, before [`Self::normalize`].
     fn score(&self, view: View<'_>, slot: Slot) -> i64;
 
@@ -228,13 +228,13 @@ pub trait Score {
 }
 
 /// Prepares a filter for a pod; `None` skips the plugin.
-pub type PrepareFilter = fn(&PodInfo, &mut Cluster) -> Option<Box<dyn Filter>>;
+pub(crate) type PrepareFilter = fn(&PodInfo, &mut Cluster) -> Option<Box<dyn Filter>>;
 
 /// Prepares a score for a pod and its feasible nodes; `None` skips the plugin.
-pub type PrepareScore = fn(&PodInfo, &mut Cluster, &[Slot]) -> Option<Box<dyn Score>>;
+pub(crate) type PrepareScore = fn(&PodInfo, &mut Cluster, &[Slot]) -> Option<Box<dyn Score>>;
 
 /// Scales scores to 0..=100 in proportion to the highest; `reverse` makes the lowest the best.
-pub fn normalize_to_highest(scores: &mut [i64], reverse: bool) {
+pub(crate) fn normalize_to_highest(scores: &mut [i64], reverse: bool) {
     let highest = scores.iter().copied().max().unwrap_or(0);
     for score in scores {
         let share = if highest == 0 { 0 } else { *score * SCORE_MAX / highest };
@@ -283,7 +283,7 @@ impl fmt::Display for Reason {
 }
 
 /// The messages for a reason. Each insufficient resource has its own.
-pub fn texts_of(reason: Reason, pod: &PodInfo) -> Vec<String> {
+pub(crate) fn texts_of(reason: Reason, pod: &PodInfo) -> Vec<String> {
     let Reason::Short(shortage) = reason else { return vec![reason.to_string()] };
     let pods = shortage.pods.then(|| "Too many pods".to_owned());
     pods.into_iter()

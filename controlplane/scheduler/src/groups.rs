@@ -27,7 +27,10 @@ impl Services {
     }
 
     /// The selectors of one namespace's Services.
-    pub fn in_namespace<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Labels> {
+    pub(crate) fn in_namespace<'a>(
+        &'a self,
+        namespace: &'a str,
+    ) -> impl Iterator<Item = &'a Labels> {
         self.0
             .range(Key::new(namespace, "")..)
             .take_while(move |(key, _)| key.namespace == namespace)

@@ -12,7 +12,7 @@ use crate::pod::{HostPort, PodInfo};
 use crate::resources::Resources;
 
 /// The label that names a node's zone.
-pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+pub(crate) const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
 /// A node's index in the scheduler cache.
 pub type Slot = usize;
@@ -76,7 +76,7 @@ impl Node {
     }
 
     /// Adds a pod.
-    pub fn add_pod(&mut self, pod: Arc<PodInfo>) {
+    pub(crate) fn add_pod(&mut self, pod: Arc<PodInfo>) {
         self.requested.add(&pod.requests);
         self.scored.add(&pod.scored);
         self.ports.extend(pod.host_ports.iter().cloned());
@@ -84,7 +84,7 @@ impl Node {
     }
 
     /// Removes a pod.
-    pub fn remove_pod(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
+    pub(crate) fn remove_pod(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         let pod = self.pods.remove(uid)?;
         self.requested.subtract(&pod.requests);
         self.scored.subtract(&pod.scored);
@@ -97,12 +97,12 @@ impl Node {
     }
 
     /// The node's zone, if it has one.
-    pub fn zone(&self) -> Option<&str> {
+    pub(crate) fn zone(&self) -> Option<&str> {
         self.labels.get(ZONE_LABEL).map(String::as_str)
     }
 
     /// Whether it has neither a Node object nor pods.
-    pub fn is_forgettable(&self) -> bool {
+    pub(crate) fn is_forgettable(&self) -> bool {
         !self.present && self.pods.is_empty()
     }
 }

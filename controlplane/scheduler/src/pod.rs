@@ -20,15 +20,15 @@ use crate::profile::Profile;
 use crate::resources::{self, Resources};
 
 /// A taint effect.
-pub const NO_SCHEDULE: &str = "NoSchedule";
-/// See [`NO_SCHEDULE`].
-pub const NO_EXECUTE: &str = "NoExecute";
-/// See [`NO_SCHEDULE`].
+pub(crate) const NO_SCHEDULE: &str = "NoSchedule";
+/// The effect of a taint that also evicts running pods.
+pub(crate) const NO_EXECUTE: &str = "NoExecute";
+/// The effect of a taint that only lowers a node's score.
 pub const PREFER_NO_SCHEDULE: &str = "PreferNoSchedule";
 /// The condition of a pod that is about to be terminated by a disruption.
-pub const DISRUPTION_TARGET: &str = "DisruptionTarget";
+pub(crate) const DISRUPTION_TARGET: &str = "DisruptionTarget";
 /// The reason of that condition on a preemption victim.
-pub const PREEMPTION_BY_SCHEDULER: &str = "PreemptionByScheduler";
+pub(crate) const PREEMPTION_BY_SCHEDULER: &str = "PreemptionByScheduler";
 
 /// A host port of a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,7 +148,7 @@ impl PodInfo {
     }
 
     /// Compiles `pod` for `profile`.
-    pub fn compile_for(pod: &Pod, profile: Arc<Profile>) -> Arc<Self> {
+    pub(crate) fn compile_for(pod: &Pod, profile: Arc<Profile>) -> Arc<Self> {
         let empty = PodSpec::default();
         let spec = pod.spec.as_ref().unwrap_or(&empty);
         let meta = &pod.metadata;
@@ -228,7 +228,7 @@ impl PodInfo {
     }
 
     /// Whether the node's labels and name satisfy what the pod requires of them.
-    pub fn admits_node(&self, name: &str, labels: &Labels) -> bool {
+    pub(crate) fn admits_node(&self, name: &str, labels: &Labels) -> bool {
         self.node_labels.iter().all(|(key, value)| labels.get(key) == Some(value))
             && self.required_nodes.as_ref().is_none_or(|nodes| nodes.matches(name, labels))
     }
@@ -299,7 +299,7 @@ impl Spread {
 }
 
 /// Whether one toleration covers a taint.
-pub fn tolerates(toleration: &Toleration, key: &str, value: &str, effect: &str) -> bool {
+pub(crate) fn tolerates(toleration: &Toleration, key: &str, value: &str, effect: &str) -> bool {
     let wanted_key = toleration.key.as_deref().unwrap_or_default();
     let wanted_effect = toleration.effect.as_deref().unwrap_or_default();
     if !(wanted_effect.is_empty() || wanted_effect == effect) {

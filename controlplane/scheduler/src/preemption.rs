@@ -19,22 +19,22 @@ const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 
 /// A preemption plan.
 #[derive(Clone, Debug)]
-pub struct Preemption {
+pub(crate) struct Preemption {
     /// The nominated node.
-    pub node: String,
+    pub(crate) node: String,
     /// The pods to evict.
-    pub victims: Vec<Arc<PodInfo>>,
+    pub(crate) victims: Vec<Arc<PodInfo>>,
     /// Lower-priority pods that lose their nomination to this node.
-    pub displaced: Vec<Arc<PodInfo>>,
+    pub(crate) displaced: Vec<Arc<PodInfo>>,
 }
 
 /// Why preemption is not possible.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NoRoom {
+pub(crate) struct NoRoom {
     /// kube-scheduler's message.
-    pub message: String,
+    pub(crate) message: String,
     /// Whether the pod's nomination is cleared.
-    pub is_final: bool,
+    pub(crate) is_final: bool,
 }
 
 /// A node and the victims that preempting there would need.
@@ -47,7 +47,7 @@ struct Candidate {
 }
 
 /// Tries preemption on the nodes whose rejection is resolvable. `random(n)` draws a number below n.
-pub fn make_room(
+pub(crate) fn make_room(
     check: &mut Check<'_>,
     cluster: &Cluster,
     refusals: &[(Slot, Refusal)],

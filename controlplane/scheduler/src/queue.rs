@@ -17,7 +17,7 @@ use crate::pod::PodInfo;
 
 /// A cluster event that may make a pod schedulable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Event {
+pub(crate) enum Event {
     /// A node was added, or changed in a way that affects scheduling.
     NodeChanged,
     /// A pod was removed from a node.
@@ -127,7 +127,7 @@ struct Entry {
 
 /// The scheduling queue. Each pod is in it once, which bounds its size.
 #[derive(Default)]
-pub struct Queue {
+pub(crate) struct Queue {
     entries: BTreeMap<String, Entry>,
     active: BTreeSet<(Reverse<i32>, u64, String)>,
     backoff: BTreeSet<(Instant, String)>,
@@ -151,7 +151,7 @@ impl std::fmt::Debug for Queue {
 
 impl Queue {
     /// Adds or updates a pending pod. `changed` says whether the update can affect scheduling.
-    pub fn upsert(&mut self, pod: Arc<PodInfo>, changed: bool) {
+    pub(crate) fn upsert(&mut self, pod: Arc<PodInfo>, changed: bool) {
         let uid = pod.uid.clone();
         let gated = pod.gated;
         let Some(known) = self.entries.get_mut(&uid) else {
@@ -182,17 +182,17 @@ impl Queue {
     }
 
     /// Removes a deleted or bound pod.
-    pub fn remove(&mut self, uid: &str) {
+    pub(crate) fn remove(&mut self, uid: &str) {
         self.dequeue(uid);
         self.entries.remove(uid);
     }
 
-    /// The next pod to place, if one is due. [`Self::remove`] or a refusal must follow.
-    pub fn pop(&mut self, now: Instant) -> Option<Arc<PodInfo>> {
+    #[cfg(test)]
+    pub(crate) fn pop(&mut self, now: Instant) -> Option<Arc<PodInfo>> {
         self.attempt(now).map(|(pod, _)| pod)
     }
 
-    /// Like [`Self::pop`], but also returns the attempt.
+    /// The next pod to place, if one is due. [`Self::remove`] or a refusal must follow.
     pub(crate) fn attempt(&mut self, now: Instant) -> Option<(Arc<PodInfo>, Attempt)> {
         self.promote(now);
         let (_, _, uid) = self.active.pop_first()?;
@@ -204,13 +204,13 @@ impl Queue {
     }
 
     /// Whether the pod is still to be placed.
-    pub fn has(&self, uid: &str) -> bool {
+    pub(crate) fn has(&self, uid: &str) -> bool {
         self.entries.contains_key(uid)
     }
 
     /// Requeues an unschedulable pod. It waits for an event, or only for its backoff if one arrived
     /// during the attempt.
-    pub fn refused(&mut self, uid: &str, by: PluginSet, now: Instant) {
+    pub(crate) fn refused(&mut self, uid: &str, by: PluginSet, now: Instant) {
         let Some(entry) = self.entries.get_mut(uid) else { return };
         let SubQueue::InFlight(since) = entry.place else { return };
         entry.refused_by = by;
@@ -226,7 +226,7 @@ impl Queue {
     }
 
     /// Requeues a pod with backoff after an error.
-    pub fn failed(&mut self, uid: &str, now: Instant) {
+    pub(crate) fn failed(&mut self, uid: &str, now: Instant) {
         if self.entries.contains_key(uid) {
             self.back_off(uid, now);
         }
@@ -240,13 +240,13 @@ impl Queue {
     }
 
     /// Requeues the pods that `event` may help, subject to their backoff.
-    pub fn notice(&mut self, event: Event, now: Instant) {
+    pub(crate) fn notice(&mut self, event: Event, now: Instant) {
         self.notice_if(event, now, |_, _| true);
     }
 
     /// Like `notice`, but only for pods that the queueing `hint` accepts, given their rejecting
     /// plugins.
-    pub fn notice_if(
+    pub(crate) fn notice_if(
         &mut self,
         event: Event,
         now: Instant,
@@ -270,7 +270,7 @@ impl Queue {
     }
 
     /// When [`Self::pop`] may next have something, if nothing happens before.
-    pub fn next_due(&self) -> Option<Instant> {
+    pub(crate) fn next_due(&self) -> Option<Instant> {
         let backoff = self.backoff.first().map(|(due, _)| *due);
         self.longest_waiting()
             .map(|(since, _)| *since + limits::UNSCHEDULABLE_MAX)
@@ -284,7 +284,7 @@ impl Queue {
     }
 
     /// Pods due now, in backoff, and waiting for an event.
-    pub fn lengths(&self) -> (usize, usize, usize) {
+    pub(crate) fn lengths(&self) -> (usize, usize, usize) {
         (self.active.len(), self.backoff.len(), self.waiting.values().map(BTreeSet::len).sum())
     }
 

@@ -62,7 +62,7 @@ impl Resource {
 
 impl Resources {
     /// The sum of a resource map.
-    pub fn from_amounts(amounts: Option<&Amounts>) -> Self {
+    pub(crate) fn from_amounts(amounts: Option<&Amounts>) -> Self {
         let mut sum = Self::default();
         for (name, quantity) in amounts.into_iter().flatten() {
             match name.as_str() {
@@ -77,7 +77,7 @@ impl Resources {
     }
 
     /// How much there is of the scalar `name`.
-    pub fn scalar(&self, name: &str) -> i64 {
+    pub(crate) fn scalar(&self, name: &str) -> i64 {
         self.scalars
             .binary_search_by(|(known, _)| known.as_ref().cmp(name))
             .map_or(0, |at| self.scalars[at].1)
@@ -90,7 +90,7 @@ impl Resources {
 
     /// Whether a resource takes part in the scores of a pod with these requests: extended resources
     /// only do if the pod requests them.
-    pub fn scores_on(&self, name: &str) -> bool {
+    pub(crate) fn scores_on(&self, name: &str) -> bool {
         matches!(name, "cpu" | "memory" | "ephemeral-storage") || self.scalar(name) > 0
     }
 
@@ -100,12 +100,12 @@ impl Resources {
     }
 
     /// Subtracts `other`.
-    pub fn subtract(&mut self, other: &Self) {
+    pub(crate) fn subtract(&mut self, other: &Self) {
         self.merge(other, i64::saturating_sub);
     }
 
     /// Raises each amount to at least `other`'s.
-    pub fn raise_to(&mut self, other: &Self) {
+    pub(crate) fn raise_to(&mut self, other: &Self) {
         self.merge(other, i64::max);
     }
 
@@ -122,7 +122,7 @@ impl Resources {
     }
 
     /// Whether nothing is requested.
-    pub fn is_nothing(&self) -> bool {
+    pub(crate) fn is_nothing(&self) -> bool {
         self.cpu_millis == 0
             && self.memory_bytes == 0
             && self.ephemeral_bytes == 0
@@ -131,7 +131,7 @@ impl Resources {
 }
 
 /// A pod's effective requests, or what it still holds while a resize is pending (KEP-1287).
-pub fn requests_of(pod: &Pod) -> Resources {
+pub(crate) fn requests_of(pod: &Pod) -> Resources {
     let mut requests =
         pod.spec.as_ref().map(|spec| effective(spec, requests_of_container)).unwrap_or_default();
     let mut held = Resources::default();
@@ -148,7 +148,7 @@ fn actuated(pod: &Pod) -> impl Iterator<Item = &Amounts> {
 }
 
 /// A pod's requests for scoring, with defaults for missing ones.
-pub fn scored_requests_of(pod: &Pod) -> Resources {
+pub(crate) fn scored_requests_of(pod: &Pod) -> Resources {
     pod.spec.as_ref().map(|spec| effective(spec, scored_of_container)).unwrap_or_default()
 }
 

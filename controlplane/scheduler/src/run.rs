@@ -18,6 +18,7 @@ use kube::api::ObjectMeta;
 use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::advice::Advice;
 use crate::errors::{BindError, ExtenderError};
 use crate::extender::{self, Extender};
 use crate::pod::{DISRUPTION_TARGET, PREEMPTION_BY_SCHEDULER, PodInfo};
@@ -25,7 +26,7 @@ use crate::pod_api::PodApi;
 use crate::preemption::Preemption;
 use crate::queue::{Attempt, Event};
 use crate::resource_claims::deallocate_unused;
-use crate::schedule::{self, Advice, Next, Unschedulable};
+use crate::schedule::{self, Next, Unschedulable};
 use crate::state::Shared;
 use crate::watched_pod::WatchedPod;
 use crate::{Options, limits, metrics, prebind, watch};

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use crate::advice::Advice;
+use crate::advice::Advice;
 use crate::check::Check;
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Plugin, PluginSet, Reason, Refusal, View, histogram, texts_of};
@@ -17,18 +17,18 @@ use crate::preemption::{self, NoRoom, Preemption, make_room};
 
 /// Why a pod is unschedulable.
 #[derive(Clone, Debug)]
-pub struct Unschedulable {
+pub(crate) struct Unschedulable {
     /// The text of the event and of the condition, as kube-scheduler words it.
-    pub message: String,
+    pub(crate) message: String,
     /// The rejecting plugins, whose events may requeue the pod.
-    pub plugins: PluginSet,
+    pub(crate) plugins: PluginSet,
     /// What happens to the pod next.
-    pub next: Next,
+    pub(crate) next: Next,
 }
 
 /// What happens to an unschedulable pod.
 #[derive(Clone, Debug)]
-pub enum Next {
+pub(crate) enum Next {
     /// It waits, and keeps any nomination.
     Wait,
     /// It waits, and its nomination is cleared.
@@ -58,7 +58,7 @@ pub(crate) fn propose(
 }
 
 /// Schedules `pod` and records the result in the cache immediately.
-pub fn decide(
+pub(crate) fn decide(
     pod: &Arc<PodInfo>,
     cluster: &mut Cluster,
     advice: Option<&Advice>,

@@ -13,13 +13,13 @@ use kijabi_client::volumes::{SELECTED_NODE, annotation, volume_of};
 
 /// The volume decisions for a pod on its chosen node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Reserved {
+pub(crate) struct Reserved {
     /// The node.
-    pub node: String,
+    pub(crate) node: String,
     /// Claims and the existing volumes matched to them.
-    pub volumes: Vec<(Key, String)>,
+    pub(crate) volumes: Vec<(Key, String)>,
     /// Claims that need dynamic provisioning.
-    pub new: Vec<Key>,
+    pub(crate) new: Vec<Key>,
 }
 
 /// The cached storage objects.
@@ -43,7 +43,7 @@ pub struct Storage {
 
 impl Storage {
     /// Assumes a pod's volume decisions until [`Self::settle`].
-    pub fn reserve(&mut self, uid: &str, reserved: Option<Reserved>) {
+    pub(crate) fn reserve(&mut self, uid: &str, reserved: Option<Reserved>) {
         if let Some(reserved) = reserved {
             self.reserved.insert(uid.to_owned(), reserved);
         }
@@ -55,17 +55,17 @@ impl Storage {
     }
 
     /// A pod's assumed decisions.
-    pub fn reserved(&self, uid: &str) -> Option<&Reserved> {
+    pub(crate) fn reserved(&self, uid: &str) -> Option<&Reserved> {
         self.reserved.get(uid)
     }
 
     /// Whether a volume is assumed for some claim.
-    pub fn is_taken(&self, volume: &str) -> bool {
+    pub(crate) fn is_taken(&self, volume: &str) -> bool {
         self.reserved.values().any(|one| one.volumes.iter().any(|(_, taken)| taken == volume))
     }
 
     /// The node selected for provisioning a claim.
-    pub fn selected_node(&self, claim: &PersistentVolumeClaim) -> Option<String> {
+    pub(crate) fn selected_node(&self, claim: &PersistentVolumeClaim) -> Option<String> {
         let key = Key::of(claim);
         let written = annotation(&claim.metadata, SELECTED_NODE).map(str::to_owned);
         written.or_else(|| {
@@ -77,7 +77,10 @@ impl Storage {
     }
 
     /// The volume of a claim that is bound.
-    pub fn volume_of(&self, claim: &PersistentVolumeClaim) -> Option<&Arc<PersistentVolume>> {
+    pub(crate) fn volume_of(
+        &self,
+        claim: &PersistentVolumeClaim,
+    ) -> Option<&Arc<PersistentVolume>> {
         self.volumes.get(&Key::new("", volume_of(claim)?))
     }
 }

@@ -6,8 +6,7 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use clap::{ArgAction, Args};
 use kijabi_apiserver::security::authz::{AuthorizationConfig, Mode, WebhookConfig};
-use kijabi_apiserver::serve::certificates::TlsConfig;
-use kijabi_apiserver::{ClusterDefaults, Config};
+use kijabi_apiserver::{ClusterDefaults, Config, TlsConfig};
 
 use super::kube::{apis, boolean};
 use super::testing::Controllers;

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use anyhow::Context as _;
-use kijabi_apiserver::Config;
-use kijabi_apiserver::serve::certificates::{LOOPBACK_NAME, PairFiles};
+use kijabi_apiserver::serve::certificates::LOOPBACK_NAME;
+use kijabi_apiserver::{Config, PairFiles};
 use kijabi_common::supervisor::OnError;
 use kijabi_common::tasks::Shutdown;
 use kijabi_pki::{Pki, PkiOptions, write_private};

@@ -82,7 +82,7 @@ pub(crate) fn set_availability<'a>(services: impl Iterator<Item = (&'a str, Opti
 
 /// One server's metrics.
 #[derive(Debug)]
-pub struct Metrics {
+pub(crate) struct Metrics {
     registry: Registry,
     requests: IntCounterVec,
     durations: HistogramVec,
@@ -98,7 +98,7 @@ pub struct Metrics {
 
 impl Metrics {
     /// Registers the metrics.
-    pub fn new(version: &str) -> Result<Self, prometheus::Error> {
+    pub(crate) fn new(version: &str) -> Result<Self, prometheus::Error> {
         let registry = Registry::new();
         let counter = |name: &str, help: &str, labels: &[&str]| {
             let made = IntCounterVec::new(Opts::new(name, help), labels)?;
@@ -169,7 +169,7 @@ impl Metrics {
     }
 
     /// Shows the sizes of the caches of `kinds`, too.
-    pub fn with_caches(self, kinds: Arc<crate::backend::registry::Registry>) -> Self {
+    pub(crate) fn with_caches(self, kinds: Arc<crate::backend::registry::Registry>) -> Self {
         Self { kinds: Some(kinds), ..self }
     }
 
@@ -188,7 +188,7 @@ impl Metrics {
     }
 
     /// Counts a finished request.
-    pub fn finished(&self, info: &RequestInfo, served: bool, code: u16, took: Duration) {
+    pub(crate) fn finished(&self, info: &RequestInfo, served: bool, code: u16, took: Duration) {
         let common = labels(info, served);
         let code = code.to_string();
         let with_code = [&common[..], &[code.as_str()]].concat();
@@ -206,30 +206,30 @@ impl Metrics {
     }
 
     /// Counts a request that ran out of time.
-    pub fn timed_out(&self, info: &RequestInfo, served: bool) {
+    pub(crate) fn timed_out(&self, info: &RequestInfo, served: bool) {
         let with_code = [&labels(info, served)[..], &["504"]].concat();
         self.terminations.with_label_values(&with_code).inc();
     }
 
     /// Counts a request that the concurrency limit rejected.
-    pub fn dropped(&self, kind: &str) {
+    pub(crate) fn dropped(&self, kind: &str) {
         self.dropped.with_label_values(&[kind]).inc();
     }
 
     /// Sets how many requests of a kind are in flight.
-    pub fn set_in_flight(&self, kind: &str, count: usize) {
+    pub(crate) fn set_in_flight(&self, kind: &str, count: usize) {
         self.in_flight.with_label_values(&[kind]).set(i64::try_from(count).unwrap_or(i64::MAX));
     }
 
     /// Counts an open stream until the returned guard is dropped.
-    pub fn open_stream(&self, info: &RequestInfo, served: bool) -> OpenStream {
+    pub(crate) fn open_stream(&self, info: &RequestInfo, served: bool) -> OpenStream {
         let gauge = self.long_running.with_label_values(&labels(info, served));
         gauge.inc();
         OpenStream(gauge)
     }
 
     /// All metrics in Prometheus' text format.
-    pub fn render(&self) -> Vec<u8> {
+    pub(crate) fn render(&self) -> Vec<u8> {
         // Custom resources come and go.
         self.objects.reset();
         self.window.reset();
@@ -264,7 +264,7 @@ fn remove_unserved<T: MetricVecBuilder>(
 
 /// Counted as open while it lives.
 #[derive(Debug)]
-pub struct OpenStream(prometheus::IntGauge);
+pub(crate) struct OpenStream(prometheus::IntGauge);
 
 impl Drop for OpenStream {
     fn drop(&mut self) {

@@ -1,8 +1,8 @@
 //! What requests are served from: etcd, the watch cache, the registry and outbound connections.
 
-pub mod cache;
-pub mod metrics;
-pub mod objects;
+pub(crate) mod cache;
+pub(crate) mod metrics;
+pub(crate) mod objects;
 pub(crate) mod outbound;
-pub mod registry;
+pub(crate) mod registry;
 pub mod storage;

@@ -18,24 +18,24 @@ use crate::base::offload;
 use crate::base::status::ApiError;
 
 /// Largest request body in bytes, Kubernetes' limit.
-pub const REQUEST_BYTES_MAX: usize = 3 * 1024 * 1024;
+pub(crate) const REQUEST_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// How much of an oversized body is drained before the response.
 const DISCARD_BYTES_MAX: usize = 16 * 1024 * 1024;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The body of a request: a connection's, or bytes of an in-process caller.
-pub type RequestBody = UnsyncBoxBody<Bytes, std::io::Error>;
+pub(crate) type RequestBody = UnsyncBoxBody<Bytes, std::io::Error>;
 
 /// The body of a response: whole, or a stream (watch, log).
-pub type ResponseBody = UnsyncBoxBody<Bytes, std::io::Error>;
+pub(crate) type ResponseBody = UnsyncBoxBody<Bytes, std::io::Error>;
 
 /// A whole response or request body.
-pub fn full(bytes: impl Into<Bytes>) -> ResponseBody {
+pub(crate) fn full(bytes: impl Into<Bytes>) -> ResponseBody {
     Full::new(bytes.into()).map_err(never).boxed_unsync()
 }
 
 /// A body that is sent piece by piece; each piece is flushed as its own frame.
-pub fn stream<S>(pieces: S) -> ResponseBody
+pub(crate) fn stream<S>(pieces: S) -> ResponseBody
 where
     S: Stream<Item = Result<Bytes, std::io::Error>> + Send + 'static,
 {
@@ -43,7 +43,7 @@ where
 }
 
 /// Reads a whole request body of at most [`REQUEST_BYTES_MAX`] bytes.
-pub async fn read(mut body: RequestBody) -> Result<Bytes, ApiError> {
+pub(crate) async fn read(mut body: RequestBody) -> Result<Bytes, ApiError> {
     if body.size_hint().lower() > REQUEST_BYTES_MAX as u64 {
         discard(body).await;
         return Err(too_large());
@@ -81,11 +81,11 @@ async fn discard(mut body: RequestBody) {
 /// A request body that is drained in the background if it is dropped early. An HTTP/2 client that
 /// is still sending treats a stream reset as a failure, even after a complete response (RFC 9113
 /// section 8.1).
-pub struct ReadOn(Option<RequestBody>);
+pub(crate) struct ReadOn(Option<RequestBody>);
 
 impl ReadOn {
     /// Wraps a connection's body.
-    pub fn wrap<B>(body: B) -> RequestBody
+    pub(crate) fn wrap<B>(body: B) -> RequestBody
     where
         B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {

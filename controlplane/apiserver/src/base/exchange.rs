@@ -23,29 +23,29 @@ use crate::base::user::User;
 const WARNINGS_MAX: usize = 128;
 
 /// An HTTP response.
-pub type Response = http::Response<ResponseBody>;
+pub(crate) type Response = http::Response<ResponseBody>;
 
 /// A request that was authenticated and authorized.
 #[derive(Debug)]
-pub struct ApiRequest {
+pub(crate) struct ApiRequest {
     /// The parsed method and URL.
-    pub info: RequestInfo,
+    pub(crate) info: RequestInfo,
     /// The requesting user, after impersonation.
-    pub user: User,
+    pub(crate) user: User,
     /// The method.
-    pub method: Method,
+    pub(crate) method: Method,
     /// The headers; identity headers of proxies are already gone.
-    pub headers: HeaderMap,
+    pub(crate) headers: HeaderMap,
     /// The body, unread.
-    pub body: RequestBody,
+    pub(crate) body: RequestBody,
     /// Where warnings for the client go.
-    pub warnings: Warnings,
+    pub(crate) warnings: Warnings,
     /// The connection, if the request asks for a protocol upgrade.
-    pub upgrade: Option<OnUpgrade>,
+    pub(crate) upgrade: Option<OnUpgrade>,
 }
 
 /// Serves resource requests: everything below `/api/v1/` and `/apis/<group>/<version>/`.
-pub trait ResourceHandler: Send + Sync {
+pub(crate) trait ResourceHandler: Send + Sync {
     /// Handles a request. Errors are returned as responses.
     fn handle(&self, request: ApiRequest) -> BoxFuture<'static, Response>;
 }
@@ -55,7 +55,7 @@ const ANNOTATIONS_MAX: usize = 256;
 
 /// Collects a request's client warnings and audit annotations. Clones share the collection.
 #[derive(Clone, Debug, Default)]
-pub struct Warnings(Arc<Mutex<RequestContext>>);
+pub(crate) struct Warnings(Arc<Mutex<RequestContext>>);
 
 #[derive(Debug, Default)]
 struct RequestContext {
@@ -91,7 +91,7 @@ pub(crate) enum AuditLevel {
 
 impl Warnings {
     /// Adds a warning, once.
-    pub fn add(&self, text: impl Into<String>) {
+    pub(crate) fn add(&self, text: impl Into<String>) {
         let text = text.into();
         let all = &mut self.0.lock().warnings;
         if all.len() < WARNINGS_MAX && !all.contains(&text) {
@@ -100,7 +100,7 @@ impl Warnings {
     }
 
     /// All warnings, in order, leaving none.
-    pub fn take(&self) -> Vec<String> {
+    pub(crate) fn take(&self) -> Vec<String> {
         std::mem::take(&mut self.0.lock().warnings)
     }
 
@@ -152,7 +152,7 @@ impl Warnings {
     }
 
     /// Adds an audit annotation. The first value of a key stays.
-    pub fn annotate(&self, key: impl Into<String>, value: impl Into<String>) {
+    pub(crate) fn annotate(&self, key: impl Into<String>, value: impl Into<String>) {
         let all = &mut self.0.lock().annotations;
         if all.len() < ANNOTATIONS_MAX {
             all.entry(key.into()).or_insert_with(|| value.into());
@@ -168,19 +168,19 @@ impl Warnings {
     }
 
     /// All audit annotations, leaving none.
-    pub fn take_annotations(&self) -> BTreeMap<String, String> {
+    pub(crate) fn take_annotations(&self) -> BTreeMap<String, String> {
         std::mem::take(&mut self.0.lock().annotations)
     }
 }
 
 /// A JSON response.
-pub fn json(status: StatusCode, value: &Value) -> Response {
+pub(crate) fn json(status: StatusCode, value: &Value) -> Response {
     let bytes = serde_json::to_vec(value).expect("a JSON value always has a JSON form");
     with_type(status, "application/json", bytes)
 }
 
 /// A plain text response, with the headers that Go's `http.Error` sets.
-pub fn text(status: StatusCode, text: impl Into<String>) -> Response {
+pub(crate) fn text(status: StatusCode, text: impl Into<String>) -> Response {
     let mut response = with_type(status, "text/plain; charset=utf-8", text.into());
     let headers = response.headers_mut();
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -188,7 +188,7 @@ pub fn text(status: StatusCode, text: impl Into<String>) -> Response {
 }
 
 /// A response with the given content type.
-pub fn with_type(
+pub(crate) fn with_type(
     status: StatusCode,
     content_type: &'static str,
     bytes: impl Into<bytes::Bytes>,
@@ -202,7 +202,7 @@ pub fn with_type(
 
 /// A JSON Status response. The error is attached as an extension, so that a filter can encode it in
 /// another media type.
-pub fn error(error: &ApiError) -> Response {
+pub(crate) fn error(error: &ApiError) -> Response {
     let code = StatusCode::from_u16(error.code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut json = error.to_json();
     json.push(b'\n');

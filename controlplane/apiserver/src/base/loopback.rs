@@ -30,16 +30,16 @@ pub(crate) fn skips_admission() -> bool {
 /// A failed loopback request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{code}: {message}")]
-pub struct Refused {
+pub(crate) struct Refused {
     /// The HTTP status code.
-    pub code: u16,
+    pub(crate) code: u16,
     /// The Status' message.
-    pub message: String,
+    pub(crate) message: String,
 }
 
 /// The server's own client.
 #[derive(Clone)]
-pub struct Loopback(Arc<dyn ResourceHandler>);
+pub(crate) struct Loopback(Arc<dyn ResourceHandler>);
 
 impl std::fmt::Debug for Loopback {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -49,12 +49,12 @@ impl std::fmt::Debug for Loopback {
 
 impl Loopback {
     /// A client of `handler`.
-    pub fn new(handler: Arc<dyn ResourceHandler>) -> Self {
+    pub(crate) fn new(handler: Arc<dyn ResourceHandler>) -> Self {
         Self(handler)
     }
 
     /// GET; `None` if there is no such object.
-    pub async fn get(&self, path: &str) -> Result<Option<Value>, Refused> {
+    pub(crate) async fn get(&self, path: &str) -> Result<Option<Value>, Refused> {
         match self.send(Method::GET, path, None).await {
             Ok(found) => parse(&found).map(Some),
             Err(refused) if refused.code == 404 => Ok(None),
@@ -75,7 +75,7 @@ impl Loopback {
     }
 
     /// POST; an object that is there already is no error.
-    pub async fn ensure(&self, path: &str, object: &Value) -> Result<(), Refused> {
+    pub(crate) async fn ensure(&self, path: &str, object: &Value) -> Result<(), Refused> {
         match self.send(Method::POST, path, Some(object)).await {
             Ok(_) => Ok(()),
             Err(refused) if refused.code == 409 => Ok(()),
@@ -84,18 +84,23 @@ impl Loopback {
     }
 
     /// PUT.
-    pub async fn update(&self, path: &str, object: &Value) -> Result<Value, Refused> {
+    pub(crate) async fn update(&self, path: &str, object: &Value) -> Result<Value, Refused> {
         parse(&self.send(Method::PUT, path, Some(object)).await?)
     }
 
     /// A forced server-side apply.
-    pub async fn apply(&self, path: &str, manager: &str, config: &Value) -> Result<Value, Refused> {
+    pub(crate) async fn apply(
+        &self,
+        path: &str,
+        manager: &str,
+        config: &Value,
+    ) -> Result<Value, Refused> {
         let target = format!("{path}?force=true&fieldManager={manager}");
         parse(&self.send(Method::PATCH, &target, Some(config)).await?)
     }
 
     /// DELETE; an object that is gone already is no error.
-    pub async fn delete(&self, path: &str) -> Result<(), Refused> {
+    pub(crate) async fn delete(&self, path: &str) -> Result<(), Refused> {
         match self.send(Method::DELETE, path, None).await {
             Ok(_) => Ok(()),
             Err(refused) if refused.code == 404 => Ok(()),

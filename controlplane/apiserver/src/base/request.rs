@@ -101,12 +101,12 @@ impl RequestInfo {
     }
 
     /// Whether the request changes nothing and ends soon or streams: `get`, `list`, `watch`.
-    pub fn is_read_only(&self) -> bool {
+    pub(crate) fn is_read_only(&self) -> bool {
         matches!(self.verb, "get" | "list" | "watch" | "head" | "options")
     }
 
     /// Whether the request may run without a time limit, as upstream's long-running check says.
-    pub fn is_long_running(&self) -> bool {
+    pub(crate) fn is_long_running(&self) -> bool {
         let streams = ["attach", "exec", "portforward", "log", "proxy"];
         self.is_resource && (self.verb == "watch" || streams.contains(&self.subresource.as_str()))
     }
@@ -195,7 +195,7 @@ impl RequestInfo {
     }
 
     /// `resource` or `resource/subresource`, as authorization rules name it.
-    pub fn full_resource(&self) -> String {
+    pub(crate) fn full_resource(&self) -> String {
         if self.subresource.is_empty() {
             self.resource.clone()
         } else {
@@ -221,7 +221,7 @@ impl Query {
     }
 
     /// A boolean option: everything but absent, `0` and `false` in any case is true.
-    pub fn flag(&self, name: &str) -> bool {
+    pub(crate) fn flag(&self, name: &str) -> bool {
         self.get(name).is_some_and(|value| value != "0" && !value.eq_ignore_ascii_case("false"))
     }
 
@@ -232,7 +232,7 @@ impl Query {
 }
 
 /// Whether `name` can be one segment of a path or a key.
-pub fn is_path_segment(name: &str) -> bool {
+pub(crate) fn is_path_segment(name: &str) -> bool {
     !name.is_empty() && name != "." && name != ".." && !name.contains(['/', '%', '\0'])
 }
 

@@ -8,35 +8,35 @@ use kijabi_model::name::{dns1123_label, dns1123_subdomain};
 use serde_json::{Map, Value, json};
 
 /// The user of a request without credentials.
-pub const ANONYMOUS: &str = "system:anonymous";
+pub(crate) const ANONYMOUS: &str = "system:anonymous";
 /// The user of the server's own requests.
 pub(crate) const API_SERVER: &str = "system:apiserver";
 /// The group of requests without credentials.
-pub const UNAUTHENTICATED: &str = "system:unauthenticated";
+pub(crate) const UNAUTHENTICATED: &str = "system:unauthenticated";
 /// The group of everyone who proved an identity.
-pub const AUTHENTICATED: &str = "system:authenticated";
+pub(crate) const AUTHENTICATED: &str = "system:authenticated";
 /// The group that may do everything.
-pub const MASTERS: &str = "system:masters";
+pub(crate) const MASTERS: &str = "system:masters";
 /// The group of node agents.
-pub const NODES: &str = "system:nodes";
+pub(crate) const NODES: &str = "system:nodes";
 /// The prefix of a kubelet's user name.
-pub const NODE_PREFIX: &str = "system:node:";
+pub(crate) const NODE_PREFIX: &str = "system:node:";
 /// The prefix of `system:serviceaccount:<namespace>:<name>`.
-pub const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
+pub(crate) const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 /// The group of all service accounts.
-pub const SERVICE_ACCOUNTS: &str = "system:serviceaccounts";
+pub(crate) const SERVICE_ACCOUNTS: &str = "system:serviceaccounts";
 
 /// An authenticated (or anonymous, or impersonated) identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct User {
+pub(crate) struct User {
     /// The name, such as `kubernetes-admin` or `system:node:worker-1`.
-    pub name: String,
+    pub(crate) name: String,
     /// The uid, empty for certificates.
-    pub uid: String,
+    pub(crate) uid: String,
     /// The groups, in the order authentication found them.
-    pub groups: Vec<String>,
+    pub(crate) groups: Vec<String>,
     /// Extra attributes, such as a token's bound pod.
-    pub extra: BTreeMap<String, Vec<String>>,
+    pub(crate) extra: BTreeMap<String, Vec<String>>,
 }
 
 /// A user as the `UserInfo` of reviews, certificate requests and audit events.
@@ -56,12 +56,12 @@ pub(crate) fn user_info(user: &User) -> Value {
 
 impl User {
     /// The user of a request without credentials.
-    pub fn anonymous() -> Self {
+    pub(crate) fn anonymous() -> Self {
         Self { name: ANONYMOUS.into(), groups: vec![UNAUTHENTICATED.into()], ..Self::default() }
     }
 
     /// The user that a service account is.
-    pub fn of_account(namespace: &str, name: &str, uid: &str) -> Self {
+    pub(crate) fn of_account(namespace: &str, name: &str, uid: &str) -> Self {
         Self {
             name: format!("{SERVICE_ACCOUNT_PREFIX}{namespace}:{name}"),
             uid: uid.into(),
@@ -71,17 +71,17 @@ impl User {
     }
 
     /// Whether the user is in `group`.
-    pub fn is_in(&self, group: &str) -> bool {
+    pub(crate) fn is_in(&self, group: &str) -> bool {
         self.groups.iter().any(|one| one == group)
     }
 
     /// Whether no identity was proved.
-    pub fn is_anonymous(&self) -> bool {
+    pub(crate) fn is_anonymous(&self) -> bool {
         self.name == ANONYMOUS
     }
 
     /// The node this user is the agent of, if it is one.
-    pub fn node(&self) -> Option<&str> {
+    pub(crate) fn node(&self) -> Option<&str> {
         if !self.is_in(NODES) {
             return None;
         }
@@ -89,7 +89,7 @@ impl User {
     }
 
     /// Namespace and name of the service account this user is, if it is one.
-    pub fn service_account(&self) -> Option<(&str, &str)> {
+    pub(crate) fn service_account(&self) -> Option<(&str, &str)> {
         let (namespace, name) = self.name.strip_prefix(SERVICE_ACCOUNT_PREFIX)?.split_once(':')?;
         let is_valid = dns1123_label(namespace).is_empty() && dns1123_subdomain(name).is_empty();
         is_valid.then_some((namespace, name))
@@ -98,7 +98,7 @@ impl User {
 
 /// The result of verifying a connection's client certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PeerIdentity {
+pub(crate) enum PeerIdentity {
     /// No certificate was presented.
     None,
     /// A certificate signed by the client CA.

@@ -36,7 +36,7 @@ const FINALIZE_BACKOFF: Backoff =
     Backoff { min: Duration::from_millis(250), max: Duration::from_secs(5) };
 
 /// Keeps the registry's custom kinds in sync with the CRDs.
-pub struct Definitions {
+pub(crate) struct Definitions {
     registry: Arc<Registry>,
     client: Loopback,
     served: Arc<AtomicBool>,
@@ -56,7 +56,7 @@ impl std::fmt::Debug for Definitions {
 
 impl Definitions {
     /// The definitions of a registry. `client` writes their status.
-    pub fn new(registry: Arc<Registry>, client: Loopback) -> Self {
+    pub(crate) fn new(registry: Arc<Registry>, client: Loopback) -> Self {
         let (served, finalizing) = (Arc::default(), Arc::default());
         Self {
             registry,
@@ -74,12 +74,12 @@ impl Definitions {
     }
 
     /// Set once all that was defined when the server started is served.
-    pub fn served(&self) -> Arc<AtomicBool> {
+    pub(crate) fn served(&self) -> Arc<AtomicBool> {
         self.served.clone()
     }
 
     /// Follows the definitions until `shutdown`.
-    pub async fn run(mut self, shutdown: Shutdown) {
+    pub(crate) async fn run(mut self, shutdown: Shutdown) {
         let stop = shutdown.clone();
         let follow = async move {
             loop {

@@ -1,7 +1,7 @@
 //! Controllers that run inside the API server: bootstrap objects, Service allocation, CRDs.
 
-pub mod allocate;
-pub mod bootstrap;
-pub mod definitions;
+pub(crate) mod allocate;
+pub(crate) mod bootstrap;
+pub(crate) mod definitions;
 pub(crate) mod seed;
 pub(crate) mod type_checks;

@@ -16,13 +16,13 @@ use crate::base::request::Query;
 pub(crate) const KMS_PROVIDERS: &str = "kms-providers";
 
 /// A named health check.
-pub struct Check {
+pub(crate) struct Check {
     /// The name, such as `etcd`.
-    pub name: &'static str,
+    pub(crate) name: &'static str,
     /// Whether `/livez` and `/healthz` include it.
-    pub live: bool,
+    pub(crate) live: bool,
     /// The error is logged, and shown only at the check's own path.
-    pub run: Box<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync>,
+    pub(crate) run: Box<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync>,
 }
 
 impl std::fmt::Debug for Check {
@@ -33,7 +33,7 @@ impl std::fmt::Debug for Check {
 
 /// All checks, in the order they are shown.
 #[derive(Debug, Default)]
-pub struct Health {
+pub(crate) struct Health {
     checks: Vec<Check>,
     /// By check and endpoint.
     tallies: Mutex<BTreeMap<(&'static str, &'static str), Tally>>,
@@ -49,7 +49,7 @@ struct Tally {
 
 impl Health {
     /// Serves `checks` after `ping` and `log`, which always pass.
-    pub fn new(checks: Vec<Check>) -> Self {
+    pub(crate) fn new(checks: Vec<Check>) -> Self {
         let always = |name| Check {
             name,
             live: true,
@@ -70,7 +70,7 @@ impl Health {
     }
 
     /// The text of `/metrics/slis`: the last result of each check that was asked, and how often.
-    pub fn slis(&self) -> String {
+    pub(crate) fn slis(&self) -> String {
         let mut last = "# HELP kubernetes_healthcheck Result of the last run of a health check.\n\
                         # TYPE kubernetes_healthcheck gauge\n"
             .to_owned();
@@ -93,7 +93,7 @@ impl Health {
     }
 
     /// Runs the checks of `path`, if it is a health endpoint.
-    pub async fn answer(&self, path: &str, query: &Query) -> Option<Response> {
+    pub(crate) async fn answer(&self, path: &str, query: &Query) -> Option<Response> {
         let mut parts = path.trim_start_matches('/').splitn(2, '/');
         let endpoint = parts.next()?;
         let endpoint = ["healthz", "livez", "readyz"].into_iter().find(|one| *one == endpoint)?;

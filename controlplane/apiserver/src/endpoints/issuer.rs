@@ -15,7 +15,7 @@ pub(crate) const CA_PATH: &str = "/kijabi/ca.crt";
 
 /// The issuer's discovery documents.
 #[derive(Clone, Debug)]
-pub struct Issuer {
+pub(crate) struct Issuer {
     configuration: Value,
     keys: Value,
     ca_pem: Option<String>,
@@ -23,7 +23,7 @@ pub struct Issuer {
 
 impl Issuer {
     /// The documents of an issuer whose keys others find at `server` (`https://host:port`).
-    pub fn new(issuer: &str, server: &str, keys: &TokenKeys) -> Self {
+    pub(crate) fn new(issuer: &str, server: &str, keys: &TokenKeys) -> Self {
         let configuration = json!({
             "issuer": issuer,
             "jwks_uri": format!("{server}{KEYS}"),
@@ -40,7 +40,7 @@ impl Issuer {
     }
 
     /// The document at `path`, if there is one.
-    pub fn answer(&self, path: &str) -> Option<Response> {
+    pub(crate) fn answer(&self, path: &str) -> Option<Response> {
         let mut response = match path {
             CONFIGURATION => exchange::json(StatusCode::OK, &self.configuration),
             KEYS => exchange::with_type(

@@ -27,19 +27,19 @@ const OPTIONS: [&str; 8] = [
 
 /// Fetches logs.
 #[derive(Debug)]
-pub struct Logs {
+pub(crate) struct Logs {
     nodes: Nodes,
     shutdown: Shutdown,
 }
 
 impl Logs {
     /// Logs of the pods on `nodes`, which end with `shutdown`.
-    pub fn new(nodes: Nodes, shutdown: Shutdown) -> Self {
+    pub(crate) fn new(nodes: Nodes, shutdown: Shutdown) -> Self {
         Self { nodes, shutdown }
     }
 
     /// Answers a request for a log.
-    pub async fn answer(&self, request: ApiRequest) -> Response {
+    pub(crate) async fn answer(&self, request: ApiRequest) -> Response {
         let ApiRequest { info, headers, upgrade, .. } = request;
         let fetched = self.fetch(&info).await;
         let answered = match upgrade.filter(|_| is_websocket(&headers)) {

@@ -1,16 +1,16 @@
 //! The router and the handlers behind it: resources, discovery, proxies and health checks.
 
-pub mod aggregation;
+pub(crate) mod aggregation;
 pub mod connect;
-pub mod discovery;
+pub(crate) mod discovery;
 pub(crate) mod forward;
-pub mod handler;
-pub mod health;
-pub mod issuer;
-pub mod logs;
-pub mod negotiate;
-pub mod nodes;
-pub mod openapi;
-pub mod router;
-pub mod usage;
-pub mod zpages;
+pub(crate) mod handler;
+pub(crate) mod health;
+pub(crate) mod issuer;
+pub(crate) mod logs;
+pub(crate) mod negotiate;
+pub(crate) mod nodes;
+pub(crate) mod openapi;
+pub(crate) mod router;
+pub(crate) mod usage;
+pub(crate) mod zpages;

@@ -55,7 +55,7 @@ pub(crate) struct NodeError {
 
 /// A client of the kubelets.
 #[derive(Clone)]
-pub struct Nodes {
+pub(crate) struct Nodes {
     objects: Arc<dyn Objects>,
     connector: TlsConnector,
     allow_loopback: bool,

@@ -32,7 +32,7 @@ const SECONDS_A_YEAR: u64 = 31_536_000;
 
 /// The documents of the kinds that are served; made when first asked for.
 #[derive(Debug, Default)]
-pub struct OpenApi {
+pub(crate) struct OpenApi {
     /// JSON and protobuf.
     v2: Derived<(Document, Document)>,
     v3: Derived<Arc<Documents>>,

@@ -26,31 +26,31 @@ use crate::endpoints::zpages::Pages;
 use crate::history::HistoryRoutes;
 
 /// The routes.
-pub struct Router {
+pub(crate) struct Router {
     /// The served resources.
-    pub kinds: Arc<Registry>,
+    pub(crate) kinds: Arc<Registry>,
     /// Proxies to extension API servers.
-    pub aggregation: Aggregation,
+    pub(crate) aggregation: Aggregation,
     /// Serves resources.
-    pub resources: Arc<dyn ResourceHandler>,
+    pub(crate) resources: Arc<dyn ResourceHandler>,
     /// Fetches logs.
-    pub logs: Logs,
+    pub(crate) logs: Logs,
     /// Serves exec, attach, port forwarding and proxies.
-    pub connections: Connections,
+    pub(crate) connections: Connections,
     /// Serves `/api` and `/apis`.
-    pub discovery: Discovery,
+    pub(crate) discovery: Discovery,
     /// Serves `/openapi`.
-    pub openapi: OpenApi,
+    pub(crate) openapi: OpenApi,
     /// Serves OIDC discovery.
-    pub issuer: Issuer,
+    pub(crate) issuer: Issuer,
     /// Serves `/history`.
-    pub history: HistoryRoutes,
+    pub(crate) history: HistoryRoutes,
     /// Serves the health checks.
-    pub health: Health,
+    pub(crate) health: Health,
     /// `/flagz` and `/statusz`.
-    pub pages: Pages,
+    pub(crate) pages: Pages,
     /// Serves `/metrics`.
-    pub metrics: Arc<Metrics>,
+    pub(crate) metrics: Arc<Metrics>,
 }
 
 impl std::fmt::Debug for Router {
@@ -61,7 +61,7 @@ impl std::fmt::Debug for Router {
 
 impl Router {
     /// Answers an admitted request. Rare routes are boxed, or every request would copy their state.
-    pub async fn route(&self, request: ApiRequest) -> Response {
+    pub(crate) async fn route(&self, request: ApiRequest) -> Response {
         if request.info.at.is_some() && !self.has_past(&request.info) {
             let why = "this is the cluster's past: stored objects can be read, and nothing else";
             return exchange::error(
@@ -133,7 +133,7 @@ impl Router {
     }
 
     /// Whether the resource and subresource of a request are served.
-    pub fn serves(&self, info: &RequestInfo) -> bool {
+    pub(crate) fn serves(&self, info: &RequestInfo) -> bool {
         let all = self.kinds.catalogue();
         all.lookup(&info.api_group, &info.api_version, &info.resource).is_some_and(|kind| {
             info.subresource.is_empty() || kind.subresource(&info.subresource).is_some()

@@ -20,14 +20,14 @@ const PATHS: [&str; 6] = ["/flagz", "/healthz", "/livez", "/metrics", "/readyz",
 
 /// The two pages.
 #[derive(Debug)]
-pub struct Pages {
+pub(crate) struct Pages {
     flags: BTreeMap<String, String>,
     started: jiff::Timestamp,
 }
 
 impl Pages {
     /// The pages of a server that starts now.
-    pub fn new(flags: BTreeMap<String, String>) -> Self {
+    pub(crate) fn new(flags: BTreeMap<String, String>) -> Self {
         Self { flags, started: jiff::Timestamp::from_second(seconds()).unwrap_or_default() }
     }
 

@@ -42,7 +42,7 @@ pub(crate) use content::{key_of, refuse_if_not_kept};
 pub(crate) use failures::ClusterFailures;
 pub(crate) use peers::Peers;
 pub(crate) use recorder::Recorder;
-pub use routes::HistoryRoutes;
+pub(crate) use routes::HistoryRoutes;
 pub(crate) use visibility::Visibility;
 
 /// The warning on a response that was served without the store.

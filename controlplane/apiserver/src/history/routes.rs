@@ -47,7 +47,7 @@ pub(super) const GROUP: &str = "history.kijabi.io";
 
 /// Serves `/history`.
 #[derive(Clone, Debug)]
-pub struct HistoryRoutes {
+pub(crate) struct HistoryRoutes {
     pub(crate) registry: Arc<Registry>,
     pub(crate) reader: Option<Arc<HistoryReader>>,
     pub(crate) loopback: Loopback,

@@ -4,4 +4,4 @@ pub mod admission;
 pub mod audit;
 pub mod authn;
 pub mod authz;
-pub mod impersonation;
+pub(crate) mod impersonation;

@@ -12,7 +12,7 @@ use rustls::sign::CertifiedKey;
 use crate::backend::outbound::trust::{TlsError, Trust, identity};
 use crate::base::configuration::{BadConfiguration, bad};
 use crate::config::Config;
-pub use crate::config::{PairFiles, TlsConfig};
+use crate::config::PairFiles;
 use crate::serve::start_error::StartError;
 
 /// The SNI name that selects a serving certificate from the server's own CA, for the kubeconfigs

@@ -30,11 +30,12 @@ use tokio_util::either::Either;
 
 use crate::base::body::{BoxError, ReadOn};
 use crate::base::exchange::Response;
+use crate::base::user::PeerIdentity;
 use crate::security::audit::ClientAddress;
 use crate::serve::filters::Filters;
 use crate::serve::filters::delivery::{self, GuardedStreams};
 use crate::serve::spans;
-use crate::serve::tls::{PeerIdentity, ServerTls};
+use crate::serve::tls::ServerTls;
 
 /// Most connections at a time, if as many files may be open. One host gets at most half of them.
 const CONNECTIONS_MAX: usize = 32_768;

@@ -23,11 +23,12 @@ use rustls::{
 use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::X509Certificate;
 
-pub use crate::backend::outbound::trust::TlsError;
-pub use crate::base::user::PeerIdentity;
+use crate::backend::outbound::trust::TlsError;
+use crate::base::user::PeerIdentity;
 use crate::base::user::User;
+use crate::config::TlsConfig;
 use crate::security::authn::front_proxy::RequestHeaders;
-use crate::serve::certificates::{Certificates, LOOPBACK_NAME, TlsConfig, certified};
+use crate::serve::certificates::{Certificates, LOOPBACK_NAME, certified};
 
 /// The server's side of TLS.
 #[derive(Clone, Debug)]

@@ -8,7 +8,6 @@ use kijabi_model::version::Level;
 use serde_json::Value;
 
 use super::{GATES, Gate, means};
-use crate::kind::Kind;
 use crate::kinds::look::{EditFields as _, Look as _};
 
 /// A field that has a gate, or leads to one that has. Most writes visit only a few of them.
@@ -146,13 +145,6 @@ pub fn drop_fields(
     warnings.collect()
 }
 
-impl Kind {
-    /// [`drop_fields`] at the current level.
-    pub fn drop_disabled_fields(&self, object: &mut Value, old: &Value) {
-        drop_fields(self.schema_type(), object, old, Level::CURRENT);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -167,7 +159,7 @@ mod tests {
         let (set, unset) = (with(json!({"lifecycle": {"stopSignal": "SIGINT"}})), with(json!({})));
         for (old, wanted) in [(&Value::Null, &unset), (&unset, &unset), (&set, &set)] {
             let mut object = set.clone();
-            kind.drop_disabled_fields(&mut object, old);
+            drop_fields(kind.schema_type(), &mut object, old, Level::CURRENT);
             assert_eq!(object, *wanted);
         }
     }

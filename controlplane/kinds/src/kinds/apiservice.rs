@@ -15,7 +15,7 @@ const STATUSES: &[&str] = &["True", "False", "Unknown"];
 
 /// The strategy for APIServices.
 #[derive(Debug)]
-pub struct ApiService;
+pub(crate) struct ApiService;
 
 impl Strategy for ApiService {
     fn default(&self, object: &mut Value) {

@@ -9,7 +9,7 @@ use crate::strategy::Strategy;
 
 /// The strategy for Bindings.
 #[derive(Debug)]
-pub struct Binding;
+pub(crate) struct Binding;
 
 impl Strategy for Binding {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

@@ -17,7 +17,7 @@ pub(crate) const COLUMNS: &[Column] = &[
 
 /// The strategy for v1 ComponentStatus.
 #[derive(Debug)]
-pub struct ComponentStatus;
+pub(crate) struct ComponentStatus;
 
 impl Strategy for ComponentStatus {
     fn row(&self, object: &Value, _now: Timestamp) -> Vec<Value> {

@@ -16,7 +16,7 @@ pub(crate) const DATA_BYTES_MAX: usize = 1024 * 1024;
 
 /// The strategy for ConfigMaps.
 #[derive(Debug)]
-pub struct ConfigMap;
+pub(crate) struct ConfigMap;
 
 impl Strategy for ConfigMap {
     fn default(&self, object: &mut Value) {

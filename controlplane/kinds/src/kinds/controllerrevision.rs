@@ -12,7 +12,7 @@ use crate::strategy::Strategy;
 
 /// The strategy for ControllerRevisions.
 #[derive(Debug)]
-pub struct ControllerRevision;
+pub(crate) struct ControllerRevision;
 
 impl Strategy for ControllerRevision {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

@@ -20,7 +20,7 @@ const NAME_MAX: usize = 52;
 
 /// The strategy for CronJobs.
 #[derive(Debug)]
-pub struct CronJob;
+pub(crate) struct CronJob;
 
 impl Strategy for CronJob {
     fn default(&self, object: &mut Value) {

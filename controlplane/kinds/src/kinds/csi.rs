@@ -18,7 +18,7 @@ const SECONDS_MAX: i64 = 1 << 32;
 
 /// The strategy for CSIDrivers.
 #[derive(Debug)]
-pub struct CsiDriver;
+pub(crate) struct CsiDriver;
 
 impl Strategy for CsiDriver {
     fn default(&self, object: &mut Value) {
@@ -137,7 +137,7 @@ fn validate_token_requests(requests: &[Value]) -> Vec<FieldError> {
 
 /// The strategy for CSINodes.
 #[derive(Debug)]
-pub struct CsiNode;
+pub(crate) struct CsiNode;
 
 impl Strategy for CsiNode {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
@@ -202,7 +202,7 @@ impl Strategy for CsiNode {
 
 /// The strategy for CSIStorageCapacities.
 #[derive(Debug)]
-pub struct CsiStorageCapacity;
+pub(crate) struct CsiStorageCapacity;
 
 impl Strategy for CsiStorageCapacity {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

@@ -20,7 +20,7 @@ const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
 /// The strategy for DaemonSets.
 #[derive(Debug)]
-pub struct DaemonSet;
+pub(crate) struct DaemonSet;
 
 impl Strategy for DaemonSet {
     fn default(&self, object: &mut Value) {

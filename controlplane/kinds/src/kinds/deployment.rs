@@ -17,7 +17,7 @@ use crate::strategy::Strategy;
 
 /// The strategy for Deployments.
 #[derive(Debug)]
-pub struct Deployment;
+pub(crate) struct Deployment;
 
 impl Strategy for Deployment {
     fn default(&self, object: &mut Value) {

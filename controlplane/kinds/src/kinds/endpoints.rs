@@ -12,7 +12,7 @@ use crate::strategy::Strategy;
 
 /// The strategy for Endpoints.
 #[derive(Debug)]
-pub struct Endpoints;
+pub(crate) struct Endpoints;
 
 // Differs from Kubernetes: subsets are stored as written. Kubernetes repacks them so that each set
 // of ports appears once, in hash order.

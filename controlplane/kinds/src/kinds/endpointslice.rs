@@ -19,7 +19,7 @@ const ZONES_MAX: usize = 8;
 
 /// The strategy for EndpointSlices.
 #[derive(Debug)]
-pub struct EndpointSlice;
+pub(crate) struct EndpointSlice;
 
 impl Strategy for EndpointSlice {
     fn default(&self, object: &mut Value) {

@@ -13,11 +13,11 @@ use crate::strategy::Strategy;
 
 /// The strategy for core/v1 Events.
 #[derive(Debug)]
-pub struct CoreEvent;
+pub(crate) struct CoreEvent;
 
 /// The strategy for events.k8s.io/v1 Events.
 #[derive(Debug)]
-pub struct NewEvent;
+pub(crate) struct NewEvent;
 
 /// Field by field: the name in core/v1, and the name in events.k8s.io/v1.
 const RENAMED: &[(&str, &str)] = &[
@@ -40,7 +40,7 @@ fn rename(object: &mut Value, pairs: impl Iterator<Item = (&'static str, &'stati
 }
 
 /// Converts an events.k8s.io/v1 Event to core/v1.
-pub fn to_core(object: &mut Value) {
+pub(crate) fn to_core(object: &mut Value) {
     rename(object, RENAMED.iter().map(|(core, new)| (*new, *core)));
     object.put("apiVersion", "v1");
     // These have no `omitempty` in core/v1.
@@ -60,7 +60,7 @@ pub fn to_core(object: &mut Value) {
 }
 
 /// Converts a core/v1 Event to events.k8s.io/v1.
-pub fn from_core(object: &mut Value) {
+pub(crate) fn from_core(object: &mut Value) {
     rename(object, RENAMED.iter().copied());
     object.put("apiVersion", "events.k8s.io/v1");
     // These are shown in core/v1 but left out in events.k8s.io/v1 when they are empty.

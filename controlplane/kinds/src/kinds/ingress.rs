@@ -12,7 +12,7 @@ use crate::strategy::Strategy;
 
 /// The strategy for Ingresses.
 #[derive(Debug)]
-pub struct Ingress;
+pub(crate) struct Ingress;
 
 impl Strategy for Ingress {
     fn prepare_create(&self, object: &mut Value) {

@@ -15,7 +15,7 @@ const CONTROLLER_BYTES_MAX: usize = 250;
 
 /// The strategy for IngressClasses.
 #[derive(Debug)]
-pub struct IngressClass;
+pub(crate) struct IngressClass;
 
 impl Strategy for IngressClass {
     fn default(&self, object: &mut Value) {

@@ -19,11 +19,11 @@ pub(crate) const SERVICE_CIDR: &[Column] =
 
 /// The strategy for IPAddresses.
 #[derive(Debug)]
-pub struct IpAddress;
+pub(crate) struct IpAddress;
 
 /// The strategy for ServiceCIDRs.
 #[derive(Debug)]
-pub struct ServiceCidr;
+pub(crate) struct ServiceCidr;
 
 impl Strategy for IpAddress {
     fn validate_name(&self, name: &str, _prefix: bool) -> Vec<String> {

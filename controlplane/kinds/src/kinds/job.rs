@@ -27,7 +27,7 @@ const GENERATED_LABELS: [(&str, &str); 4] = [
 
 /// The strategy for Jobs.
 #[derive(Debug)]
-pub struct Job;
+pub(crate) struct Job;
 
 impl Strategy for Job {
     fn default(&self, object: &mut Value) {

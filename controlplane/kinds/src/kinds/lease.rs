@@ -11,7 +11,7 @@ use crate::strategy::Strategy;
 
 /// The strategy for Leases.
 #[derive(Debug)]
-pub struct Lease;
+pub(crate) struct Lease;
 
 impl Strategy for Lease {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

@@ -18,7 +18,7 @@ const FIELDS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitR
 
 /// The strategy for LimitRanges.
 #[derive(Debug)]
-pub struct LimitRange;
+pub(crate) struct LimitRange;
 
 impl Strategy for LimitRange {
     fn prepare_create(&self, object: &mut Value) {

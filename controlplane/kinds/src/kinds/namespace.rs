@@ -12,11 +12,11 @@ use super::show;
 use crate::strategy::Strategy;
 
 /// The finalizer that keeps a namespace until it is empty.
-pub const FINALIZER: &str = "kubernetes";
+pub(crate) const FINALIZER: &str = "kubernetes";
 
 /// The strategy for Namespaces.
 #[derive(Debug)]
-pub struct Namespace;
+pub(crate) struct Namespace;
 
 impl Strategy for Namespace {
     fn default(&self, object: &mut Value) {

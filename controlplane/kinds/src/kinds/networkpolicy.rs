@@ -15,7 +15,7 @@ use crate::strategy::Strategy;
 
 /// The strategy for NetworkPolicies.
 #[derive(Debug)]
-pub struct NetworkPolicy;
+pub(crate) struct NetworkPolicy;
 
 impl Strategy for NetworkPolicy {
     fn default(&self, object: &mut Value) {

@@ -16,7 +16,7 @@ use crate::strategy::Strategy;
 
 /// The strategy for Nodes.
 #[derive(Debug)]
-pub struct Node;
+pub(crate) struct Node;
 
 impl Strategy for Node {
     fn default(&self, object: &mut Value) {

@@ -29,7 +29,7 @@ const IMMUTABLE_SPEC: &str = "spec is immutable after creation except resources.
 
 /// The strategy for PersistentVolumeClaims.
 #[derive(Debug)]
-pub struct PersistentVolumeClaim;
+pub(crate) struct PersistentVolumeClaim;
 
 impl Strategy for PersistentVolumeClaim {
     fn default(&self, object: &mut Value) {

@@ -15,7 +15,7 @@ use crate::strategy::Strategy;
 
 /// The strategy for PodDisruptionBudgets.
 #[derive(Debug)]
-pub struct PodDisruptionBudget;
+pub(crate) struct PodDisruptionBudget;
 
 impl Strategy for PodDisruptionBudget {
     fn prepare_create(&self, object: &mut Value) {

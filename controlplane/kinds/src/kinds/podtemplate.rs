@@ -13,7 +13,7 @@ use crate::strategy::Strategy;
 
 /// The strategy for PodTemplates.
 #[derive(Debug)]
-pub struct PodTemplate;
+pub(crate) struct PodTemplate;
 
 impl Strategy for PodTemplate {
     fn default(&self, object: &mut Value) {

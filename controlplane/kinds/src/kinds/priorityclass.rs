@@ -18,7 +18,7 @@ pub const SYSTEM: &[(&str, i64)] =
 
 /// The strategy for PriorityClasses.
 #[derive(Debug)]
-pub struct PriorityClass;
+pub(crate) struct PriorityClass;
 
 impl Strategy for PriorityClass {
     fn default(&self, object: &mut Value) {

@@ -16,16 +16,16 @@ const GROUP: &str = "rbac.authorization.k8s.io";
 
 /// The strategy for Roles and ClusterRoles.
 #[derive(Debug)]
-pub struct Role {
+pub(crate) struct Role {
     /// Whether this is ClusterRole.
-    pub cluster: bool,
+    pub(crate) cluster: bool,
 }
 
 /// The strategy for RoleBindings and ClusterRoleBindings.
 #[derive(Debug)]
-pub struct Binding {
+pub(crate) struct Binding {
     /// Whether this is ClusterRoleBinding.
-    pub cluster: bool,
+    pub(crate) cluster: bool,
 }
 
 impl Strategy for Role {

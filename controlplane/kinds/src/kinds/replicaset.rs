@@ -16,7 +16,7 @@ use crate::strategy::Strategy;
 
 /// The strategy for ReplicaSets.
 #[derive(Debug)]
-pub struct ReplicaSet;
+pub(crate) struct ReplicaSet;
 
 impl Strategy for ReplicaSet {
     fn default(&self, object: &mut Value) {

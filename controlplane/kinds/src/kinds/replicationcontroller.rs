@@ -16,7 +16,7 @@ use crate::strategy::Strategy;
 
 /// The strategy for ReplicationControllers.
 #[derive(Debug)]
-pub struct ReplicationController;
+pub(crate) struct ReplicationController;
 
 impl Strategy for ReplicationController {
     fn default(&self, object: &mut Value) {

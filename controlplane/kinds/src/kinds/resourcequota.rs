@@ -16,7 +16,7 @@ use crate::strategy::Strategy;
 
 /// The strategy for ResourceQuotas.
 #[derive(Debug)]
-pub struct ResourceQuota;
+pub(crate) struct ResourceQuota;
 
 impl Strategy for ResourceQuota {
     fn default(&self, object: &mut Value) {

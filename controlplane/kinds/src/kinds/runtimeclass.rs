@@ -14,7 +14,7 @@ use crate::strategy::Strategy;
 
 /// The strategy for RuntimeClasses.
 #[derive(Debug)]
-pub struct RuntimeClass;
+pub(crate) struct RuntimeClass;
 
 impl Strategy for RuntimeClass {
     fn may_create_on_update(&self) -> bool {

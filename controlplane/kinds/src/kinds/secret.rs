@@ -16,7 +16,7 @@ use crate::strategy::Strategy;
 
 /// The strategy for Secrets.
 #[derive(Debug)]
-pub struct Secret;
+pub(crate) struct Secret;
 
 impl Strategy for Secret {
     fn default(&self, object: &mut Value) {

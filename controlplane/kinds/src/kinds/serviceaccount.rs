@@ -9,7 +9,7 @@ use crate::strategy::Strategy;
 
 /// The strategy for ServiceAccounts.
 #[derive(Debug)]
-pub struct ServiceAccount;
+pub(crate) struct ServiceAccount;
 
 impl Strategy for ServiceAccount {
     fn prepare_create(&self, object: &mut Value) {

@@ -32,7 +32,7 @@ const MUTABLE_FIELDS: &[&str] = &[
 
 /// The strategy for StatefulSets.
 #[derive(Debug)]
-pub struct StatefulSet;
+pub(crate) struct StatefulSet;
 
 impl Strategy for StatefulSet {
     fn default(&self, object: &mut Value) {

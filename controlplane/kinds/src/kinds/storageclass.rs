@@ -16,7 +16,7 @@ const PARAMETER_BYTES_MAX: usize = 256 * 1024;
 
 /// The strategy for StorageClasses.
 #[derive(Debug)]
-pub struct StorageClass;
+pub(crate) struct StorageClass;
 
 impl Strategy for StorageClass {
     fn default(&self, object: &mut Value) {

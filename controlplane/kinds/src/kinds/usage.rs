@@ -12,11 +12,11 @@ use crate::strategy::Strategy;
 
 /// The strategy for NodeMetrics.
 #[derive(Debug)]
-pub struct NodeMetrics;
+pub(crate) struct NodeMetrics;
 
 /// The strategy for PodMetrics.
 #[derive(Debug)]
-pub struct PodMetrics;
+pub(crate) struct PodMetrics;
 
 impl Strategy for NodeMetrics {
     fn row(&self, object: &Value, _now: Timestamp) -> Vec<Value> {

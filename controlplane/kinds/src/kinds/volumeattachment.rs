@@ -18,7 +18,7 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 
 /// The strategy for VolumeAttachments.
 #[derive(Debug)]
-pub struct VolumeAttachment;
+pub(crate) struct VolumeAttachment;
 
 impl Strategy for VolumeAttachment {
     fn prepare_create(&self, object: &mut Value) {

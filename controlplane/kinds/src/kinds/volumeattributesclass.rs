@@ -11,7 +11,7 @@ use crate::strategy::Strategy;
 
 /// The strategy for VolumeAttributesClasses.
 #[derive(Debug)]
-pub struct VolumeAttributesClass;
+pub(crate) struct VolumeAttributesClass;
 
 impl Strategy for VolumeAttributesClass {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

@@ -19,9 +19,9 @@ const SIDE_EFFECTS: &[&str] = &["None", "NoneOnDryRun", "Some", "Unknown"];
 
 /// The strategy for webhook configurations.
 #[derive(Debug)]
-pub struct WebhookConfiguration {
+pub(crate) struct WebhookConfiguration {
     /// Whether this is MutatingWebhookConfiguration.
-    pub is_mutating: bool,
+    pub(crate) is_mutating: bool,
 }
 
 /// Which of the newer rules are enforced.

@@ -126,7 +126,7 @@ impl Served {
 }
 
 /// The definition name of a custom resource: its group reversed, version and kind.
-pub fn custom_name(group: &str, version: &str, kind: &str) -> String {
+pub(crate) fn custom_name(group: &str, version: &str, kind: &str) -> String {
     let reversed: Vec<_> = group.split('.').rev().collect();
     format!("{}.{version}.{kind}", reversed.join("."))
 }

@@ -18,7 +18,7 @@ use serde_json::{Map, Value};
 
 pub(crate) use self::extender::ExtenderSpec;
 use self::profile::ProfileSpec;
-pub use crate::profile::Profile;
+use crate::profile::Profile;
 use crate::profile::{DEFAULT_NAME, require};
 use crate::queue::Backoff;
 

@@ -5,7 +5,6 @@
 
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{SCORE_MAX, Score, View};
-pub use crate::images::Images;
 use crate::pod::PodInfo;
 
 /// Fewer bytes than this score 0.
@@ -18,7 +17,11 @@ struct Locality {
 }
 
 /// Applies to pods with an image that some node has.
-pub fn prepare_score(pod: &PodInfo, cluster: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
+pub(crate) fn prepare_score(
+    pod: &PodInfo,
+    cluster: &mut Cluster,
+    _: &[Slot],
+) -> Option<Box<dyn Score>> {
     pod.images.iter().find(|name| cluster.images.sizes.contains_key(*name))?;
     Some(Box::new(Locality { nodes: cluster.order().len() as f64 }))
 }

@@ -2,22 +2,22 @@
 //!
 //! The first filter that rejects a node gives the reason that users see, so their order matters.
 
-pub mod dynamic_resources;
-pub mod image_locality;
-pub mod inter_pod_affinity;
-pub mod node_affinity;
-pub mod node_declared_features;
-pub mod node_name;
-pub mod node_ports;
-pub mod node_resources_balanced;
-pub mod node_resources_fit;
-pub mod node_unschedulable;
+pub(crate) mod dynamic_resources;
+pub(crate) mod image_locality;
+pub(crate) mod inter_pod_affinity;
+pub(crate) mod node_affinity;
+pub(crate) mod node_declared_features;
+pub(crate) mod node_name;
+pub(crate) mod node_ports;
+pub(crate) mod node_resources_balanced;
+pub(crate) mod node_resources_fit;
+pub(crate) mod node_unschedulable;
 pub mod node_volume_limits;
-pub mod pod_topology_spread;
-pub mod taint_toleration;
-pub mod volume_binding;
-pub mod volume_restrictions;
-pub mod volume_zone;
+pub(crate) mod pod_topology_spread;
+pub(crate) mod taint_toleration;
+pub(crate) mod volume_binding;
+pub(crate) mod volume_restrictions;
+pub(crate) mod volume_zone;
 
 use crate::framework::{PrepareFilter, PrepareScore};
 use crate::profile::Profile;
@@ -36,7 +36,7 @@ pub(crate) fn scores_of(profile: &Profile) -> impl Iterator<Item = (i64, Prepare
 }
 
 /// The filters of kube-scheduler's default profile, in its order.
-pub const FILTERS: &[(&str, PrepareFilter)] = &[
+pub(crate) const FILTERS: &[(&str, PrepareFilter)] = &[
     ("NodeUnschedulable", node_unschedulable::prepare),
     ("NodeName", node_name::prepare),
     ("TaintToleration", taint_toleration::prepare),
@@ -54,7 +54,7 @@ pub const FILTERS: &[(&str, PrepareFilter)] = &[
 ];
 
 /// The scores of kube-scheduler's default profile, with their weights.
-pub const SCORES: &[(&str, i64, PrepareScore)] = &[
+pub(crate) const SCORES: &[(&str, i64, PrepareScore)] = &[
     ("TaintToleration", 3, taint_toleration::prepare_score),
     ("NodeAffinity", 2, node_affinity::prepare_score),
     ("NodeResourcesFit", 1, node_resources_fit::prepare_score),

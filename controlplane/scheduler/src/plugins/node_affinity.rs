@@ -17,7 +17,7 @@ struct NodeAffinity {
 struct Preferred;
 
 /// Applies to pods with a node selector or required node affinity.
-pub fn prepare(pod: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
+pub(crate) fn prepare(pod: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
     let enforced = pod.profile.args.added_affinity.as_ref().and_then(required_nodes);
     if pod.node_labels.is_empty() && enforced.is_none() && pod.required_nodes.is_none() {
         return None;
@@ -28,7 +28,7 @@ pub fn prepare(pod: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
 }
 
 /// Applies to pods with preferred node affinity.
-pub fn prepare_score(pod: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
+pub(crate) fn prepare_score(pod: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
     (!pod.preferred_nodes.is_empty()).then(|| Box::new(Preferred) as Box<dyn Score>)
 }
 

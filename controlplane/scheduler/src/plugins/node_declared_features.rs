@@ -7,7 +7,7 @@ use crate::pod::PodInfo;
 struct NodeDeclaredFeatures;
 
 /// Applies to pods that need a feature.
-pub fn prepare(pod: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
+pub(crate) fn prepare(pod: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
     (!pod.features.is_empty()).then(|| Box::new(NodeDeclaredFeatures) as Box<dyn Filter>)
 }
 

@@ -8,7 +8,7 @@ use crate::pod::PodInfo;
 struct NodeName;
 
 /// Applies to pods that name a node.
-pub fn prepare(pod: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
+pub(crate) fn prepare(pod: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
     pod.node_name.as_ref().map(|_| Box::new(NodeName) as Box<dyn Filter>)
 }
 

@@ -9,7 +9,7 @@ use crate::pod::{HostPort, PodInfo};
 struct NodePorts;
 
 /// Applies to pods with host ports.
-pub fn prepare(pod: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
+pub(crate) fn prepare(pod: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
     (!pod.host_ports.is_empty()).then(|| Box::new(NodePorts) as Box<dyn Filter>)
 }
 

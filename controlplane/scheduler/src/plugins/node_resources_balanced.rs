@@ -11,7 +11,7 @@ use crate::resources::Resource;
 struct Balanced(Vec<Resource>);
 
 /// Applies to pods with requests.
-pub fn prepare_score(pod: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
+pub(crate) fn prepare_score(pod: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
     if pod.requests.is_nothing() {
         return None;
     }

@@ -14,12 +14,14 @@ struct Fit;
 struct Weighted(Vec<(Resource, i64)>);
 
 /// Applies to every pod.
-pub fn prepare(_: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
+#[allow(clippy::unnecessary_wraps, reason = "the form of all plugins")]
+pub(crate) fn prepare(_: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
     Some(Box::new(Fit))
 }
 
 /// Applies to every pod.
-pub fn prepare_score(pod: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
+#[allow(clippy::unnecessary_wraps, reason = "the form of all plugins")]
+pub(crate) fn prepare_score(pod: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
     let resources = pod.profile.args.scoring_strategy.resources.iter();
     let scored = resources.filter(|one| pod.scored.scores_on(&one.name));
     let weighted = scored.map(|one| (Resource::named(&one.name), one.weight.max(1)));

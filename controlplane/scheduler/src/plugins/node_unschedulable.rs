@@ -10,7 +10,7 @@ use crate::pod::{NO_SCHEDULE, PodInfo};
 struct NodeUnschedulable;
 
 /// Applies to pods that do not tolerate cordoned nodes.
-pub fn prepare(pod: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
+pub(crate) fn prepare(pod: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
     (!pod.tolerates(TAINT, "", NO_SCHEDULE)).then(|| Box::new(NodeUnschedulable) as Box<dyn Filter>)
 }
 

@@ -19,7 +19,7 @@ const NO_DRIVER: Refusal =
     Refusal { plugin: Plugin::NodeVolumeLimits, reason: Reason::NoVolume, resolvable: false };
 
 /// The filter, if the pod has volumes of such drivers.
-pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
+pub(crate) fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
     let storage = &cluster.storage;
     if pod.claims.is_empty() || (storage.csi_nodes.is_empty() && storage.csi_drivers.is_empty()) {
         return None;

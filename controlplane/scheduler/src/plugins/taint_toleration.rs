@@ -8,12 +8,14 @@ use crate::pod::{NO_EXECUTE, NO_SCHEDULE, PREFER_NO_SCHEDULE, PodInfo};
 struct TaintToleration;
 
 /// Applies to every pod.
-pub fn prepare(_: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
+#[allow(clippy::unnecessary_wraps, reason = "the form of all plugins")]
+pub(crate) fn prepare(_: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
     Some(Box::new(TaintToleration))
 }
 
 /// Applies to every pod.
-pub fn prepare_score(_: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
+#[allow(clippy::unnecessary_wraps, reason = "the form of all plugins")]
+pub(crate) fn prepare_score(_: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
     Some(Box::new(TaintToleration))
 }
 

@@ -45,7 +45,7 @@ struct Volumes {
 }
 
 /// Why the pod's claims make it unschedulable on every node, if they do.
-pub fn barred(pod: &PodInfo, storage: &Storage) -> Option<String> {
+pub(crate) fn barred(pod: &PodInfo, storage: &Storage) -> Option<String> {
     let mut is_waiting = false;
     for one in &pod.claims {
         let name = &one.key.name;
@@ -96,7 +96,7 @@ fn delayed_binding_class(
 }
 
 /// The filter, if the pod uses claims.
-pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
+pub(crate) fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
     (!pod.claims.is_empty())
         .then(|| Box::new(Volumes::of(pod, &cluster.storage)) as Box<dyn Filter>)
 }
@@ -112,7 +112,7 @@ pub(crate) fn prepare_score(
 }
 
 /// Chooses volumes on this node for the pod's unbound claims.
-pub fn decide(pod: &PodInfo, cluster: &Cluster, node: &str) -> Option<Reserved> {
+pub(crate) fn decide(pod: &PodInfo, cluster: &Cluster, node: &str) -> Option<Reserved> {
     let volumes = Volumes::of(pod, &cluster.storage);
     if volumes.waiting.is_empty() {
         return None;

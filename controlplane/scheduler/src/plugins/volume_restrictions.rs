@@ -11,7 +11,7 @@ struct ReadWriteOncePod {
 }
 
 /// The filter, if the pod uses such claims.
-pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
+pub(crate) fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
     let is_exclusive = |one: &&ClaimUse| {
         let claim = cluster.storage.claims.get(&one.key);
         let modes = claim.and_then(|claim| claim.spec.as_ref()?.access_modes.as_ref());

@@ -17,7 +17,7 @@ const LABELS: [(&str, &str); 4] = [
 struct Zones(Vec<(&'static str, &'static str, BTreeSet<String>)>);
 
 /// The filter, if the pod has such volumes.
-pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
+pub(crate) fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
     let storage = &cluster.storage;
     let claims = pod.claims.iter().filter_map(|one| storage.claims.get(&one.key));
     let volumes = claims.filter_map(|claim| storage.volume_of(claim));

@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::backend::storage::{EncodedObject, Record, Revision, StoreError, decode, parse};
 
 /// The fields that some kind can be selected by; those a kind supports are kept with its objects.
-pub const SELECTABLE: &[&str] = &[
+pub(crate) const SELECTABLE: &[&str] = &[
     "spec.nodeName",
     "spec.restartPolicy",
     "spec.schedulerName",
@@ -53,26 +53,26 @@ pub const SELECTABLE: &[&str] = &[
 
 /// An object at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub(crate) struct Entry {
     /// `<namespace>/<name>`, or `<name>`.
-    pub place: Box<str>,
+    pub(crate) place: Box<str>,
     /// The revision of its last write.
-    pub revision: Revision,
+    pub(crate) revision: Revision,
     /// Its labels, sorted by key.
-    pub labels: Arc<[(Box<str>, Box<str>)]>,
+    pub(crate) labels: Arc<[(Box<str>, Box<str>)]>,
     /// The fields it can be selected by, where their values are not empty.
-    pub fields: Arc<[(&'static str, Box<str>)]>,
+    pub(crate) fields: Arc<[(&'static str, Box<str>)]>,
     /// The object in JSON.
-    pub encoded: EncodedObject,
+    pub(crate) encoded: EncodedObject,
     /// The object as a protobuf message, if a list has asked for it.
-    pub message: OnceLock<Box<[u8]>>,
+    pub(crate) message: OnceLock<Box<[u8]>>,
     /// The object, if [`Entry::shared`] was called.
-    pub parsed: OnceLock<Arc<Value>>,
+    pub(crate) parsed: OnceLock<Arc<Value>>,
 }
 
 impl Entry {
     /// Encodes and indexes `object`.
-    pub fn new(kind: &Kind, place: &str, revision: Revision, object: &Value) -> Self {
+    pub(crate) fn new(kind: &Kind, place: &str, revision: Revision, object: &Value) -> Self {
         Self::of_folded(kind, place, revision, object, Fold::NOTHING)
     }
 
@@ -119,23 +119,23 @@ impl Entry {
     }
 
     /// Decodes a stored record.
-    pub fn read(kind: &Kind, place: &str, record: &Record) -> Result<Self, StoreError> {
+    pub(crate) fn read(kind: &Kind, place: &str, record: &Record) -> Result<Self, StoreError> {
         let object = decode(&record.key, &record.value, record.revision)?;
         Ok(Self::new(kind, place, record.revision, &object))
     }
 
     /// The object.
-    pub fn object(&self) -> Value {
+    pub(crate) fn object(&self) -> Value {
         parse(self.encoded.bytes()).expect("it was encoded from a JSON value")
     }
 
     /// The object, parsed once and kept: for the few that many requests read.
-    pub fn shared(&self) -> Arc<Value> {
+    pub(crate) fn shared(&self) -> Arc<Value> {
         self.parsed.get_or_init(|| Arc::new(self.object())).clone()
     }
 
     /// The object as a protobuf message of its type, without an envelope.
-    pub fn message(&self, target: &'static Type) -> &[u8] {
+    pub(crate) fn message(&self, target: &'static Type) -> &[u8] {
         self.message.get_or_init(|| self.uncached_message(target).into())
     }
 
@@ -146,7 +146,7 @@ impl Entry {
     }
 
     /// The same object at another revision.
-    pub fn at(&self, revision: Revision) -> Self {
+    pub(crate) fn at(&self, revision: Revision) -> Self {
         Self {
             place: self.place.clone(),
             revision,
@@ -159,23 +159,23 @@ impl Entry {
     }
 
     /// Its namespace, empty for a cluster-scoped object.
-    pub fn namespace(&self) -> &str {
+    pub(crate) fn namespace(&self) -> &str {
         self.place.split_once('/').map_or("", |(namespace, _)| namespace)
     }
 
     /// Its name.
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         self.place.split_once('/').map_or(&self.place, |(_, name)| name)
     }
 
     /// The value of a label.
-    pub fn label(&self, key: &str) -> Option<&str> {
+    pub(crate) fn label(&self, key: &str) -> Option<&str> {
         let at = self.labels.binary_search_by(|(one, _)| one.as_ref().cmp(key)).ok()?;
         self.labels.get(at).map(|(_, value)| value.as_ref())
     }
 
     /// The value of a selectable field, empty if it has none.
-    pub fn field(&self, field: &str) -> &str {
+    pub(crate) fn field(&self, field: &str) -> &str {
         match field {
             "metadata.name" => self.name(),
             "metadata.namespace" => self.namespace(),

@@ -35,7 +35,7 @@ fn bytes(item: &FeedItem) -> usize {
 
 impl WatchCache {
     /// Fills the cache and follows the store until `shutdown`.
-    pub async fn run(self: Arc<Self>, shutdown: Shutdown) {
+    pub(crate) async fn run(self: Arc<Self>, shutdown: Shutdown) {
         let mut level = self.client.known_level.subscribe();
         let has_new_defaults = Kind::WITH_NEW_DEFAULTS.contains(&self.kind.storage_prefix);
         while !shutdown.is_triggered() {

@@ -14,11 +14,11 @@ use crate::base::limits::{CACHE_FRAMED_AGE_MAX, CACHE_FRAMED_BYTES_MAX, CACHE_FR
 
 /// An encoding of watch events.
 #[derive(Clone, Debug)]
-pub struct Form {
+pub(crate) struct Form {
     /// The kind that objects are converted to.
-    pub kind: KindRef,
+    pub(crate) kind: KindRef,
     /// Media type and transformation. Together with the kind, this determines the bytes.
-    pub words: Arc<str>,
+    pub(crate) words: Arc<str>,
 }
 
 /// The frames of one event, `None` once no more are kept.

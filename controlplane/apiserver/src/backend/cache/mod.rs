@@ -33,15 +33,15 @@ use serde_json::Value;
 use tokio::sync::{Notify, watch};
 
 use entry::take_batch;
-pub use entry::{Entry, SELECTABLE};
-pub use frames::Form;
+pub(crate) use entry::{Entry, SELECTABLE};
+pub(crate) use frames::Form;
 pub(crate) use historical::HistoricalPage;
 pub(crate) use listing::{Collector, Listing, Source};
-pub use pending::PendingWrite;
-pub use selection::Selection;
-pub use state::{Event, EventKind};
+pub(crate) use pending::PendingWrite;
+pub(crate) use selection::Selection;
+pub(crate) use state::{Event, EventKind};
 pub(crate) use store_list::StoredPage;
-pub use watcher::{Start, WatchItem, WatchedEvent, Watcher};
+pub(crate) use watcher::{Start, WatchItem, WatchedEvent, Watcher};
 
 use crate::backend::storage::{Client, KeyRange, Revision, StoreError};
 use crate::base::limits::CACHE_FRESH_WAIT;
@@ -53,7 +53,7 @@ use state::State;
 use watcher_index::WatcherIndex;
 
 /// State derived from a resource's objects. It is updated before the cache's revision advances.
-pub trait View: std::fmt::Debug + Send + Sync {
+pub(crate) trait View: std::fmt::Debug + Send + Sync {
     /// Replaces all objects, keyed by `<namespace>/<name>` or `<name>`.
     fn replace(&self, objects: &[(&str, Value)]);
 
@@ -71,7 +71,7 @@ struct Progress {
 
 /// The cache of one resource.
 #[derive(Debug)]
-pub struct WatchCache {
+pub(crate) struct WatchCache {
     kind: KindRef,
     client: Client,
     range: KeyRange,
@@ -100,11 +100,11 @@ pub struct WatchCache {
 
 /// A consistent snapshot of the selected objects.
 #[derive(Debug)]
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     /// The objects, in key order.
-    pub entries: Vec<Arc<Entry>>,
+    pub(crate) entries: Vec<Arc<Entry>>,
     /// The revision of the snapshot.
-    pub revision: Revision,
+    pub(crate) revision: Revision,
 }
 
 impl Snapshot {
@@ -117,7 +117,7 @@ impl Snapshot {
 
 impl WatchCache {
     /// An empty cache; [`WatchCache::run`] fills it and keeps it fresh.
-    pub fn new(
+    pub(crate) fn new(
         kind: KindRef,
         client: Client,
         supports_progress: Arc<AtomicBool>,
@@ -145,33 +145,37 @@ impl WatchCache {
     }
 
     /// Keeps `view` up to date from now on; before [`WatchCache::run`], and once.
-    pub fn keep(&self, view: Arc<dyn View>) {
+    pub(crate) fn keep(&self, view: Arc<dyn View>) {
         let first = self.view.set(view).is_ok();
         debug_assert!(first, "one view a cache");
     }
 
     /// The kind in whose form the objects are kept.
-    pub fn kind(&self) -> &Kind {
+    pub(crate) fn kind(&self) -> &Kind {
         &self.kind
     }
 
     /// The keys it covers.
-    pub fn range(&self) -> &KeyRange {
+    pub(crate) fn range(&self) -> &KeyRange {
         &self.range
     }
 
     /// Whether it was filled at least once.
-    pub fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.progress.borrow().generation > 0
     }
 
     /// The revision up to which it is complete.
-    pub fn revision(&self) -> Revision {
+    pub(crate) fn revision(&self) -> Revision {
         self.progress.borrow().revision
     }
 
     /// The object as the cache has it.
-    pub fn get(&self, namespace: &str, name: &str) -> Result<Option<Arc<Entry>>, StoreError> {
+    pub(crate) fn get(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Arc<Entry>>, StoreError> {
         self.state.read().get(namespace, name)
     }
 
@@ -188,17 +192,13 @@ impl WatchCache {
     }
 
     /// The best guess at the stored object, for a compare-and-swap. It may be ahead of the cache.
-    pub fn latest(&self, namespace: &str, name: &str) -> Option<Arc<Entry>> {
+    pub(crate) fn latest(&self, namespace: &str, name: &str) -> Option<Arc<Entry>> {
         // An undecodable object may have been repaired in the store since.
         self.get_own(namespace, name).ok().flatten()
     }
 
-    /// Encodes an object, in its storage version, that the caller is about to write.
-    pub fn begin_write(&self, namespace: &str, name: &str, object: &Value) -> Arc<PendingWrite> {
-        self.begin_folded_write(namespace, name, object, Fold::NOTHING)
-    }
-
-    /// Like `begin_write`, for an object that was read with `fold`.
+    /// Encodes an object that the caller is about to write. It is in its storage version, and was
+    /// read with `fold`.
     pub(crate) fn begin_folded_write(
         &self,
         namespace: &str,
@@ -214,12 +214,12 @@ impl WatchCache {
     }
 
     /// The selected objects as the cache has them; an error if one of them cannot be read.
-    pub fn snapshot(&self, selection: &Selection) -> Result<Snapshot, StoreError> {
+    pub(crate) fn snapshot(&self, selection: &Selection) -> Result<Snapshot, StoreError> {
         self.state.read().snapshot(selection)
     }
 
     /// Number of objects.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         if self.is_dormant() {
             self.counted.load(Ordering::Relaxed)
         } else {
@@ -228,18 +228,13 @@ impl WatchCache {
     }
 
     /// Number of events in the window.
-    pub fn window_len(&self) -> usize {
+    pub(crate) fn window_len(&self) -> usize {
         self.state.read().window_len()
-    }
-
-    /// Whether it holds no object.
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
     }
 
     /// Empties the cache and terminates current and future watches, because the resource is no
     /// longer served.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
         self.replace(State::listed(Vec::new(), self.revision()));
     }
@@ -254,13 +249,13 @@ impl WatchCache {
     }
 
     /// Requests a progress notification from the store.
-    pub fn request_progress(&self) {
+    pub(crate) fn request_progress(&self) {
         self.progress_wanted.notify_one();
     }
 
     /// Waits until the cache has everything that was written before this call; `false` if the
     /// store cannot be asked and the caller must read from it directly.
-    pub async fn wait_consistent(&self) -> Result<bool, ApiError> {
+    pub(crate) async fn wait_consistent(&self) -> Result<bool, ApiError> {
         let current = self.client.current_revision(&self.range).await?;
         if self.is_ready() && self.revision() >= current {
             return Ok(true);
@@ -274,7 +269,7 @@ impl WatchCache {
 
     /// Like `wait_consistent`, with a fallback for stores without progress requests. The fallback
     /// may miss recent deletions.
-    pub async fn wait_latest(&self) -> Result<(), ApiError> {
+    pub(crate) async fn wait_latest(&self) -> Result<(), ApiError> {
         self.want();
         if self.wait_consistent().await? {
             return Ok(());
@@ -284,7 +279,7 @@ impl WatchCache {
     }
 
     /// Waits until the cache is complete up to `at_least`.
-    pub async fn wait_fresh(&self, at_least: Revision) -> Result<(), ApiError> {
+    pub(crate) async fn wait_fresh(&self, at_least: Revision) -> Result<(), ApiError> {
         self.want();
         let reached = |p: &Progress| p.generation > 0 && p.revision >= at_least;
         let mut progress = self.progress.subscribe();
@@ -304,7 +299,7 @@ impl WatchCache {
 
     /// Waits until the view, if there is one, has a change that has just been written. The change is
     /// in the store either way, so this never fails.
-    pub async fn settle(&self, written: Revision) {
+    pub(crate) async fn settle(&self, written: Revision) {
         if self.view.get().is_none() || !self.is_ready() {
             return;
         }
@@ -317,7 +312,7 @@ impl WatchCache {
     }
 
     /// Opens a watch. The caller has waited for the freshness it wants.
-    pub fn watch(
+    pub(crate) fn watch(
         self: &Arc<Self>,
         start: Start,
         selection: Selection,

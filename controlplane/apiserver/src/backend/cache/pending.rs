@@ -15,7 +15,7 @@ use crate::base::limits::{PENDING_WRITE_BYTES_MAX, PENDING_WRITES_MAX};
 
 /// An object on its way to the store.
 #[derive(Debug)]
-pub struct PendingWrite {
+pub(crate) struct PendingWrite {
     /// At revision 0.
     draft: Entry,
     written: OnceLock<Arc<Entry>>,
@@ -27,12 +27,12 @@ impl PendingWrite {
     }
 
     /// The bytes to store.
-    pub fn stored(&self) -> Vec<u8> {
+    pub(crate) fn stored(&self) -> Vec<u8> {
         self.draft.encoded.stored().concat()
     }
 
     /// Records that the store has these bytes at `revision`, and returns the entry.
-    pub fn commit(&self, revision: Revision) -> Arc<Entry> {
+    pub(crate) fn commit(&self, revision: Revision) -> Arc<Entry> {
         let entry = || Arc::new(self.draft.at(revision));
         // Another request may have written the same bytes.
         let first = self.written.get_or_init(entry);

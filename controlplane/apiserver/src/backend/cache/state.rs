@@ -17,13 +17,13 @@ use crate::backend::storage::{Revision, StoreError};
 
 /// One change of one object.
 #[derive(Debug)]
-pub struct Event {
+pub(crate) struct Event {
     /// The revision of the change.
-    pub revision: Revision,
+    pub(crate) revision: Revision,
     /// The object after it; `None` after a removal.
-    pub now: Option<Arc<Entry>>,
+    pub(crate) now: Option<Arc<Entry>>,
     /// The object before it; `None` for a new one.
-    pub before: Option<Arc<Entry>>,
+    pub(crate) before: Option<Arc<Entry>>,
     /// Cached serializations.
     pub(super) frames: Frames,
     gone: OnceLock<Arc<Entry>>,
@@ -32,7 +32,7 @@ pub struct Event {
 
 /// The type of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EventKind {
+pub(crate) enum EventKind {
     /// The object is new to the watcher.
     Added,
     /// The watcher knows it; it changed.
@@ -43,7 +43,7 @@ pub enum EventKind {
 
 impl EventKind {
     /// The event's `type` field.
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Added => "ADDED",
             Self::Modified => "MODIFIED",
@@ -63,7 +63,7 @@ impl Event {
     }
 
     /// The event as a watcher of `selection` sees it. Leaving the selection is a deletion.
-    pub fn seen_by(&self, selection: &Selection) -> Option<(EventKind, Arc<Entry>)> {
+    pub(crate) fn seen_by(&self, selection: &Selection) -> Option<(EventKind, Arc<Entry>)> {
         let now = self.now.as_ref().filter(|entry| selection.matches(entry));
         let before = self.before.as_ref().filter(|entry| selection.matches(entry));
         match (before, now) {

@@ -18,7 +18,7 @@ use crate::base::status::ApiError;
 
 /// Where a watch begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Start {
+pub(crate) enum Start {
     /// With an ADDED event for each existing object.
     Existing,
     /// With changes from now on.
@@ -29,18 +29,18 @@ pub enum Start {
 
 /// One event as a watcher sees it.
 #[derive(Clone, Debug)]
-pub struct WatchedEvent {
+pub(crate) struct WatchedEvent {
     /// The event type.
-    pub kind: EventKind,
+    pub(crate) kind: EventKind,
     /// The object after it, or the last known one.
-    pub entry: Arc<Entry>,
+    pub(crate) entry: Arc<Entry>,
     /// The shared event, or `None` for an initial object.
     event: Option<Arc<Event>>,
 }
 
 /// The next item of a watch.
 #[derive(Debug)]
-pub enum WatchItem {
+pub(crate) enum WatchItem {
     /// Events, at least one.
     Events(Vec<WatchedEvent>),
     /// All initial events have been delivered.
@@ -53,7 +53,7 @@ pub enum WatchItem {
 
 /// An open watch.
 #[derive(Debug)]
-pub struct Watcher {
+pub(crate) struct Watcher {
     cache: Arc<WatchCache>,
     selection: Selection,
     initial: Option<std::vec::IntoIter<Arc<Entry>>>,
@@ -67,18 +67,18 @@ pub struct Watcher {
 
 impl WatchedEvent {
     /// False for an initial event.
-    pub fn is_change(&self) -> bool {
+    pub(crate) fn is_change(&self) -> bool {
         self.event.is_some()
     }
 
     /// The object before a change after which it is still selected.
-    pub fn modified_from(&self) -> Option<&Arc<Entry>> {
+    pub(crate) fn modified_from(&self) -> Option<&Arc<Entry>> {
         let event = self.event.as_ref().filter(|_| self.kind == EventKind::Modified)?;
         event.before.as_ref()
     }
 
     /// The serialized event. `write` is called unless another watcher has cached this encoding.
-    pub fn frame(&self, form: &Form, write: impl FnOnce() -> Bytes) -> Bytes {
+    pub(crate) fn frame(&self, form: &Form, write: impl FnOnce() -> Bytes) -> Bytes {
         match &self.event {
             Some(event) => event.frames.get(self.kind, form, write),
             None => write(),
@@ -114,7 +114,7 @@ impl Watcher {
     }
 
     /// The revision up to which events were delivered, or `None` during the initial events.
-    pub fn revision(&mut self) -> Option<Revision> {
+    pub(crate) fn revision(&mut self) -> Option<Revision> {
         if self.initial.is_some() {
             return None;
         }
@@ -128,12 +128,12 @@ impl Watcher {
     }
 
     /// Whether the last batch left objects or changes to be delivered.
-    pub fn has_backlog(&self) -> bool {
+    pub(crate) fn has_backlog(&self) -> bool {
         self.initial.is_some() || self.behind
     }
 
     /// Requests a progress notification, for a later bookmark, unless another watcher just has.
-    pub fn request_progress(&self) {
+    pub(crate) fn request_progress(&self) {
         let mut asked = self.cache.progress_asked.lock();
         if asked.is_none_or(|asked| asked.elapsed() >= BOOKMARK_PROGRESS_PAUSE) {
             *asked = Some(clock::now());
@@ -142,7 +142,7 @@ impl Watcher {
     }
 
     /// Waits for the next events. Cancel safe.
-    pub async fn next(&mut self) -> WatchItem {
+    pub(crate) async fn next(&mut self) -> WatchItem {
         if let Some(initial) = self.initial.as_mut() {
             let added = |entry| WatchedEvent { kind: EventKind::Added, entry, event: None };
             let batch: Vec<_> =

@@ -21,7 +21,7 @@ pub(crate) fn items(list: &Value) -> &[Value] {
 }
 
 /// How plugins see other objects.
-pub trait Objects: Send + Sync {
+pub(crate) trait Objects: Send + Sync {
     /// The API level that is served now.
     fn level(&self) -> Level {
         Level::CURRENT
@@ -120,7 +120,7 @@ pub trait Objects: Send + Sync {
 
 /// The outcome of a conditional update.
 #[derive(Debug)]
-pub enum Swapped {
+pub(crate) enum Swapped {
     /// The updated object.
     Done(Value),
     /// A conflict, with the current object if it still exists.
@@ -129,15 +129,15 @@ pub enum Swapped {
 
 /// A reference to an object.
 #[derive(Clone, Copy, Debug)]
-pub struct ObjectAt<'a> {
+pub(crate) struct ObjectAt<'a> {
     /// API group, empty for the core group.
-    pub group: &'a str,
+    pub(crate) group: &'a str,
     /// The plural, such as `namespaces`.
-    pub plural: &'a str,
+    pub(crate) plural: &'a str,
     /// The namespace, empty for cluster-scoped objects.
-    pub namespace: &'a str,
+    pub(crate) namespace: &'a str,
     /// The name.
-    pub name: &'a str,
+    pub(crate) name: &'a str,
 }
 
 /// Converts an object from `from` to `to` without a webhook.

@@ -33,7 +33,7 @@ const PROBE_PERIOD: Duration = Duration::from_millis(200);
 
 /// All resources.
 #[derive(Debug)]
-pub struct Registry {
+pub(crate) struct Registry {
     client: Client,
     catalogue: RwLock<Arc<Catalogue>>,
     /// Locked while the catalogue is replaced.
@@ -63,7 +63,7 @@ struct Running {
 
 impl Registry {
     /// The resources of [`KINDS`] on a store. Nothing is read before [`Registry::run`].
-    pub fn new(client: Client, shutdown: Shutdown) -> Result<Arc<Self>, StoreError> {
+    pub(crate) fn new(client: Client, shutdown: Shutdown) -> Result<Arc<Self>, StoreError> {
         let supports_progress = Arc::new(AtomicBool::new(false));
         let mut caches = BTreeMap::new();
         for kind in KINDS.iter().filter(|kind| is_stored(kind) && kind.is_storage_form()) {
@@ -98,14 +98,15 @@ impl Registry {
     }
 
     /// Keeps `view` up to date with the objects of a kind. To be called before [`Registry::run`].
-    pub fn keep(&self, group: &str, plural: &str, view: Arc<dyn View>) {
+    pub(crate) fn keep(&self, group: &str, plural: &str, view: Arc<dyn View>) {
         if let Ok(cache) = Self::kind_named(group, plural).and_then(|kind| self.cache(kind)) {
             cache.keep(view);
         }
     }
 
     /// Fills all caches and keeps them fresh in the background until the shutdown.
-    pub fn run(&self) {
+    #[cfg(test)]
+    pub(crate) fn run(&self) {
         self.run_after(|_| std::future::ready(()));
     }
 
@@ -149,7 +150,7 @@ impl Registry {
     }
 
     /// The resources whose cache is not filled yet; empty when the server is ready.
-    pub fn unready(&self) -> Vec<&'static str> {
+    pub(crate) fn unready(&self) -> Vec<&'static str> {
         let caches = self.caches.read();
         // A custom resource that cannot be listed must not make the server unready.
         let own = caches.iter().filter(|(_, running)| running.identity.is_none());
@@ -159,12 +160,12 @@ impl Registry {
     }
 
     /// The kinds that are served now.
-    pub fn catalogue(&self) -> Arc<Catalogue> {
+    pub(crate) fn catalogue(&self) -> Arc<Catalogue> {
         self.catalogue.read().clone()
     }
 
     /// Replaces the served custom kinds, and terminates the watches of removed ones.
-    pub fn serve(&self, custom: Vec<Arc<Kind>>) -> Result<(), StoreError> {
+    pub(crate) fn serve(&self, custom: Vec<Arc<Kind>>) -> Result<(), StoreError> {
         let mut wanted = BTreeMap::new();
         for kind in &custom {
             let identity = kind.custom.as_ref().map(|custom| custom.cache_identity());
@@ -219,32 +220,32 @@ impl Registry {
     }
 
     /// The store.
-    pub fn client(&self) -> &Client {
+    pub(crate) fn client(&self) -> &Client {
         &self.client
     }
 
     /// Notifies when the custom kinds change. The value is 0 before the CRDs were read.
-    pub fn served(&self) -> watch::Receiver<u64> {
+    pub(crate) fn served(&self) -> watch::Receiver<u64> {
         self.served.subscribe()
     }
 
     /// Signals that the CRDs were read and define no kind.
-    pub fn nothing_defined(&self) {
+    pub(crate) fn nothing_defined(&self) {
         self.served.send_modify(|times| *times += 1);
     }
 
     /// The server's shutdown signal.
-    pub fn shutdown(&self) -> &Shutdown {
+    pub(crate) fn shutdown(&self) -> &Shutdown {
         &self.shutdown
     }
 
     /// Looks up a built-in kind.
-    pub fn kind(group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
+    pub(crate) fn kind(group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
         catalogue::lookup(group, version, plural)
     }
 
     /// The cache of a kind; only stored kinds have one.
-    pub fn cache(&self, kind: &Kind) -> Result<Arc<WatchCache>, ApiError> {
+    pub(crate) fn cache(&self, kind: &Kind) -> Result<Arc<WatchCache>, ApiError> {
         let caches = self.caches.read();
         let running = caches.get(kind.storage_prefix).ok_or_else(ApiError::unknown_resource)?;
         running.start_custom(self.owner);
@@ -253,14 +254,14 @@ impl Registry {
 
     /// Waits until the kind's view reflects a write, so that a new policy applies to its author's
     /// next request.
-    pub async fn settle(&self, kind: &Kind, written: Revision) {
+    pub(crate) async fn settle(&self, kind: &Kind, written: Revision) {
         if let Ok(cache) = self.cache(kind) {
             cache.settle(written).await;
         }
     }
 
     /// All caches that have been filled, or need not be.
-    pub fn caches(&self) -> Vec<Arc<WatchCache>> {
+    pub(crate) fn caches(&self) -> Vec<Arc<WatchCache>> {
         let caches = self.caches.read();
         caches
             .values()
@@ -271,12 +272,12 @@ impl Registry {
     }
 
     /// The key of an object.
-    pub fn key(kind: &Kind, namespace: &str, name: &str) -> Result<Key, ApiError> {
+    pub(crate) fn key(kind: &Kind, namespace: &str, name: &str) -> Result<Key, ApiError> {
         Ok(Key::object(kind.storage_prefix, namespace, name)?)
     }
 
     /// The lease to attach to a new object of `kind`, or 0 for none.
-    pub async fn lease(&self, kind: &Kind) -> Result<i64, ApiError> {
+    pub(crate) async fn lease(&self, kind: &Kind) -> Result<i64, ApiError> {
         if kind.storage_prefix != "events" {
             return Ok(0);
         }

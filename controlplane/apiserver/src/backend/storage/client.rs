@@ -30,7 +30,7 @@ const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
 /// A client of the store. Cloning shares the connection.
 #[derive(Clone, Debug)]
-pub struct Client {
+pub(crate) struct Client {
     pub(super) members: Arc<Members>,
     /// The stores of resources that are kept apart, by storage prefix.
     overrides: Arc<[(&'static str, Arc<Members>)]>,
@@ -43,7 +43,7 @@ pub struct Client {
 
 /// The outcome of a compare-and-swap.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Cas {
+pub(crate) enum Cas {
     /// The write succeeded at this revision.
     Done(Revision),
     /// The comparison failed. This is the current record, if any.
@@ -52,18 +52,18 @@ pub enum Cas {
 
 /// A part of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Page {
+pub(crate) struct Page {
     /// The records, in key order.
-    pub records: Vec<Record>,
+    pub(crate) records: Vec<Record>,
     /// The revision the page was read at, or the current one.
-    pub revision: Revision,
+    pub(crate) revision: Revision,
     /// How many records the range holds from the page's start on.
-    pub count: i64,
+    pub(crate) count: i64,
 }
 
 impl Page {
     /// Whether the range holds more than this page.
-    pub fn has_more(&self) -> bool {
+    pub(crate) fn has_more(&self) -> bool {
         self.count > self.records.len() as i64
     }
 }
@@ -71,7 +71,7 @@ impl Page {
 impl Client {
     /// Prepares connections to `endpoints` (`http://host:port` or `unix:///path`). They are made
     /// when first used; none has to answer now. `overrides` name the stores of single resources.
-    pub fn connect(
+    pub(crate) fn connect(
         endpoints: &[String],
         tls: &TlsFiles,
         overrides: &[StoreOverride],
@@ -88,14 +88,14 @@ impl Client {
     /// A client of the store that holds a resource. Reads and writes find that store by their key;
     /// watches, leases and compaction need this.
     #[must_use]
-    pub fn for_resource(&self, storage_prefix: &str) -> Self {
+    pub(crate) fn for_resource(&self, storage_prefix: &str) -> Self {
         let found = self.overrides.iter().find(|(prefix, _)| *prefix == storage_prefix);
         let members = found.map_or(&self.members, |(_, members)| members).clone();
         Self { members, ..self.clone() }
     }
 
     /// A client for each store, the main one first.
-    pub fn stores(&self) -> Vec<Self> {
+    pub(crate) fn stores(&self) -> Vec<Self> {
         let others = self.overrides.iter().map(|(prefix, _)| self.for_resource(prefix));
         std::iter::once(self.clone()).chain(others).collect()
     }
@@ -107,7 +107,7 @@ impl Client {
 
     /// Enables encryption at rest.
     #[must_use]
-    pub fn encrypted(self, encryption: Option<Arc<Encryption>>) -> Self {
+    pub(crate) fn encrypted(self, encryption: Option<Arc<Encryption>>) -> Self {
         Self { encryption, ..self }
     }
 
@@ -116,7 +116,7 @@ impl Client {
     }
 
     /// Stores all keys under `prefix` instead of `/registry`.
-    pub fn below(self, prefix: &str) -> Result<Self, StoreError> {
+    pub(crate) fn below(self, prefix: &str) -> Result<Self, StoreError> {
         let segments = prefix.split('/').filter(|segment| !segment.is_empty());
         let root = segments.fold("/".to_owned(), |root, segment| root + segment + "/");
         if root == ROOT {
@@ -172,13 +172,16 @@ impl Client {
     }
 
     /// One object, as the store has it now, and the current revision.
-    pub async fn get(&self, key: &Key) -> Result<(Option<Record>, Revision), StoreError> {
+    pub(crate) async fn get(&self, key: &Key) -> Result<(Option<Record>, Revision), StoreError> {
         let page = self.range(RangeRequest { key: key.bytes(), limit: 1, ..range() }).await?;
         Ok((page.records.into_iter().next(), page.revision))
     }
 
     /// The current revision.
-    pub async fn current_revision(&self, range_of: &KeyRange) -> Result<Revision, StoreError> {
+    pub(crate) async fn current_revision(
+        &self,
+        range_of: &KeyRange,
+    ) -> Result<Revision, StoreError> {
         let request = RangeRequest { key: range_of.probe(), limit: 1, ..range() };
         Ok(self.range(request).await?.revision)
     }
@@ -194,7 +197,7 @@ impl Client {
     }
 
     /// The highest mod revision of the existing keys. Expensive, because the store must sort.
-    pub async fn latest_write(&self, within: &KeyRange) -> Result<Revision, StoreError> {
+    pub(crate) async fn latest_write(&self, within: &KeyRange) -> Result<Revision, StoreError> {
         let request = RangeRequest {
             key: within.start(),
             range_end: within.end(),
@@ -209,7 +212,7 @@ impl Client {
     }
 
     /// At most `limit` records of `within`, from `from` on, at revision `at` or now.
-    pub async fn page(
+    pub(crate) async fn page(
         &self,
         within: &KeyRange,
         from: Bytes,
@@ -240,12 +243,17 @@ impl Client {
     }
 
     /// Writes `value` if nothing is there.
-    pub async fn create(&self, key: &Key, value: Vec<u8>, lease: i64) -> Result<Cas, StoreError> {
+    pub(crate) async fn create(
+        &self,
+        key: &Key,
+        value: Vec<u8>,
+        lease: i64,
+    ) -> Result<Cas, StoreError> {
         self.replace(key, Revision(0), value, lease).await
     }
 
     /// Writes `value` if the object's last write was `expected` (0: there is no object).
-    pub async fn replace(
+    pub(crate) async fn replace(
         &self,
         key: &Key,
         expected: Revision,
@@ -305,7 +313,7 @@ impl Client {
     }
 
     /// Removes the object if its last write was `expected`.
-    pub async fn delete(&self, key: &Key, expected: Revision) -> Result<Cas, StoreError> {
+    pub(crate) async fn delete(&self, key: &Key, expected: Revision) -> Result<Cas, StoreError> {
         let delete = DeleteRangeRequest { key: self.stored_key(key.bytes()), ..Default::default() };
         let delete = request_op::Request::RequestDeleteRange(delete);
         self.swap(key, vec![self.is_at(key, expected)], delete).await
@@ -414,7 +422,7 @@ impl Client {
     }
 
     /// The store's version, such as `3.6.8`.
-    pub async fn version(&self) -> Result<String, StoreError> {
+    pub(crate) async fn version(&self) -> Result<String, StoreError> {
         Ok(self.status().await?.version)
     }
 
@@ -431,7 +439,7 @@ impl Client {
     }
 
     /// Whether every store answers a linearizable read.
-    pub async fn check_health(&self) -> Result<(), StoreError> {
+    pub(crate) async fn check_health(&self) -> Result<(), StoreError> {
         for store in self.stores() {
             let request = RangeRequest { key: Bytes::from_static(b"/registry/health"), ..range() };
             store.range_once(request, Duration::from_secs(2)).await?;

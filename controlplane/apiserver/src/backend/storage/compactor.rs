@@ -19,7 +19,7 @@ struct Round {
 }
 
 /// Compacts every period, and when space runs out, until `shutdown`.
-pub async fn run_compactor(client: Client, shutdown: Shutdown) {
+pub(crate) async fn run_compactor(client: Client, shutdown: Shutdown) {
     tokio::select! {
         () = shutdown.wait() => {}
         () = compact_periodically(&client) => {}
@@ -64,7 +64,7 @@ async fn compact_when_full(client: &Client) {
 }
 
 /// How far back the store's history certainly reaches, and the present revision.
-pub async fn history(client: &Client) -> Result<(Revision, Revision), StoreError> {
+pub(crate) async fn history(client: &Client) -> Result<(Revision, Revision), StoreError> {
     let (noted, revision) = client.get(&Key::plain(KEY)).await?;
     let noted = noted.and_then(|record| std::str::from_utf8(&record.value).ok()?.parse().ok());
     Ok((Revision(noted.unwrap_or(0)).max(FIRST), revision))

@@ -23,7 +23,7 @@ const TYPE_FIELDS: [&str; 2] = ["kind", "apiVersion"];
 
 /// Whether a response includes `metadata.managedFields` (KEP-5958).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ManagedFields {
+pub(crate) enum ManagedFields {
     /// The default.
     Keep,
     /// The client asked for `drop=metadata.managedFields`.
@@ -32,7 +32,7 @@ pub enum ManagedFields {
 
 /// Compact JSON of an object at one revision, with `kind` and `apiVersion` first.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EncodedObject {
+pub(crate) struct EncodedObject {
     bytes: Box<[u8]>,
     /// Offset of the first field after `kind` and `apiVersion`.
     rest: usize,
@@ -54,7 +54,7 @@ struct Excerpt {
 
 impl EncodedObject {
     /// Encodes `object` with `revision` as its resourceVersion, and without a `selfLink`.
-    pub fn new(object: &Value, revision: Revision) -> Self {
+    pub(crate) fn new(object: &Value, revision: Revision) -> Self {
         Self::of_folded(object, Fold::NOTHING, revision)
     }
 
@@ -106,7 +106,7 @@ impl EncodedObject {
     }
 
     /// The same object at another revision.
-    pub fn at(&self, revision: Revision) -> Self {
+    pub(crate) fn at(&self, revision: Revision) -> Self {
         let mut member = Vec::with_capacity(self.version.len() * 2);
         version_member(&mut member, revision);
         let Range { start, end } = self.version;
@@ -154,12 +154,12 @@ impl EncodedObject {
     }
 
     /// The whole document.
-    pub fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
     /// The stored form, which has no resourceVersion (RV-1).
-    pub fn stored(&self) -> [&[u8]; 2] {
+    pub(crate) fn stored(&self) -> [&[u8]; 2] {
         let (head, tail) = (&self.bytes[..self.version.start], &self.bytes[self.version.end..]);
         match head.strip_suffix(b",") {
             Some(head) => [head, tail],
@@ -168,17 +168,17 @@ impl EncodedObject {
     }
 
     /// The object as a response or a watch event has it.
-    pub fn object(&self, managed: ManagedFields) -> [&[u8]; 2] {
+    pub(crate) fn object(&self, managed: ManagedFields) -> [&[u8]; 2] {
         self.slices(0..self.bytes.len(), managed)
     }
 
     /// What follows the `{` of a list item, which has no `kind` and `apiVersion`.
-    pub fn item(&self, managed: ManagedFields) -> [&[u8]; 2] {
+    pub(crate) fn item(&self, managed: ManagedFields) -> [&[u8]; 2] {
         self.slices(self.rest..self.bytes.len(), managed)
     }
 
     /// The value of `metadata`.
-    pub fn metadata(&self, managed: ManagedFields) -> [&[u8]; 2] {
+    pub(crate) fn metadata(&self, managed: ManagedFields) -> [&[u8]; 2] {
         self.slices(self.metadata.clone(), managed)
     }
 

@@ -18,11 +18,11 @@ pub(super) fn is_of(key: &[u8], prefix: &str) -> bool {
 
 /// The key of one object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Key(Bytes);
+pub(crate) struct Key(Bytes);
 
 impl Key {
     /// The key of an object; an empty namespace is a cluster-scoped object.
-    pub fn object(prefix: &str, namespace: &str, name: &str) -> Result<Self, StoreError> {
+    pub(crate) fn object(prefix: &str, namespace: &str, name: &str) -> Result<Self, StoreError> {
         let mut text = format!("{ROOT}{prefix}/");
         if !namespace.is_empty() {
             push_segment(&mut text, namespace)?;
@@ -38,7 +38,7 @@ impl Key {
     }
 
     /// The bytes on the wire.
-    pub fn bytes(&self) -> Bytes {
+    pub(crate) fn bytes(&self) -> Bytes {
         self.0.clone()
     }
 }
@@ -51,7 +51,7 @@ impl std::fmt::Display for Key {
 
 /// All objects of a resource, or those of one namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyRange {
+pub(crate) struct KeyRange {
     start: Bytes,
     end: Bytes,
     probe: Bytes,
@@ -59,7 +59,7 @@ pub struct KeyRange {
 
 impl KeyRange {
     /// The objects below a storage prefix, all or those of a namespace.
-    pub fn resource(prefix: &str, namespace: &str) -> Result<Self, StoreError> {
+    pub(crate) fn resource(prefix: &str, namespace: &str) -> Result<Self, StoreError> {
         let mut text = format!("{ROOT}{prefix}/");
         let probe = Bytes::from(format!("{ROOT}{prefix}"));
         if !namespace.is_empty() {
@@ -80,27 +80,27 @@ impl KeyRange {
     }
 
     /// The first key of the range.
-    pub fn start(&self) -> Bytes {
+    pub(crate) fn start(&self) -> Bytes {
         self.start.clone()
     }
 
     /// The first key after the range.
-    pub fn end(&self) -> Bytes {
+    pub(crate) fn end(&self) -> Bytes {
         self.end.clone()
     }
 
     /// A key that cannot exist; reading it costs nothing and tells the current revision.
-    pub fn probe(&self) -> Bytes {
+    pub(crate) fn probe(&self) -> Bytes {
         self.probe.clone()
     }
 
     /// What follows the range's prefix in `key`: `<namespace>/<name>` or `<name>`.
-    pub fn rest_of<'a>(&self, key: &'a [u8]) -> Option<&'a str> {
+    pub(crate) fn rest_of<'a>(&self, key: &'a [u8]) -> Option<&'a str> {
         std::str::from_utf8(key.strip_prefix(self.start.as_ref())?).ok()
     }
 
     /// The key of the range that ends with `rest`, as a continue token names it.
-    pub fn key_at(&self, rest: &str) -> Bytes {
+    pub(crate) fn key_at(&self, rest: &str) -> Bytes {
         [self.start.as_ref(), rest.as_bytes()].concat().into()
     }
 }

@@ -12,7 +12,7 @@ use crate::base::limits::{LEASE_OBJECTS_MAX, LEASE_REUSE_SECONDS};
 
 /// Leases for objects of one time to live.
 #[derive(Debug)]
-pub struct LeasePool {
+pub(crate) struct LeasePool {
     ttl_seconds: i64,
     current: Mutex<Option<Shared>>,
 }
@@ -26,12 +26,12 @@ struct Shared {
 
 impl LeasePool {
     /// Leases for objects that live `ttl_seconds`.
-    pub fn new(ttl_seconds: i64) -> Self {
+    pub(crate) fn new(ttl_seconds: i64) -> Self {
         Self { ttl_seconds, current: Mutex::new(None) }
     }
 
     /// A lease that lives at least the time to live from now.
-    pub async fn lease(&self, client: &Client) -> Result<i64, StoreError> {
+    pub(crate) async fn lease(&self, client: &Client) -> Result<i64, StoreError> {
         let mut current = self.current.lock().await;
         let now = clock::now();
         if let Some(shared) = current.as_mut()

@@ -22,26 +22,26 @@ mod tests;
 mod watch;
 
 pub(crate) use author::{AUTHOR_KEY, on_behalf, own_status_update};
-pub use client::{Cas, Client, Page};
+pub(crate) use client::{Cas, Client, Page};
 pub(crate) use compactor::{FIRST, is_new};
-pub use compactor::{history, run_compactor};
-pub use encoded::{EncodedObject, ManagedFields};
+pub(crate) use compactor::{history, run_compactor};
+pub(crate) use encoded::{EncodedObject, ManagedFields};
 pub use encryption::Encryption;
 pub(crate) use encryption::cipher::{Cipher, CipherKind};
 pub(crate) use encryption::split_key;
-pub use error::StoreError;
-pub use key::{Key, KeyRange};
+pub(crate) use error::StoreError;
+pub(crate) use key::{Key, KeyRange};
 pub(crate) use kubernetes_form::encode_as_kubernetes;
-pub use lease::LeasePool;
+pub(crate) use lease::LeasePool;
 pub use members::StoreOverride;
-pub use pages::Pages;
+pub(crate) use pages::Pages;
 pub(crate) use record::parse;
-pub use record::{Record, decode, encode};
-pub use watch::{Feed, FeedItem, KeyEvent};
+pub(crate) use record::{Record, decode, encode};
+pub(crate) use watch::{Feed, FeedItem, KeyEvent};
 
 /// A revision of the store; an object's resourceVersion is the revision of its last write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Revision(pub i64);
+pub(crate) struct Revision(pub(crate) i64);
 
 impl std::fmt::Display for Revision {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

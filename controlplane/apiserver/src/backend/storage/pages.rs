@@ -17,7 +17,7 @@ const SHARE_MIN: i64 = 128;
 
 /// A range that is being read.
 #[derive(Debug)]
-pub struct Pages<'a> {
+pub(crate) struct Pages<'a> {
     client: &'a Client,
     range: &'a KeyRange,
     /// Where the next page begins; `None` at the end.
@@ -29,25 +29,19 @@ pub struct Pages<'a> {
 
 impl<'a> Pages<'a> {
     /// The pages of `range`, at the present revision.
-    pub fn new(client: &'a Client, range: &'a KeyRange) -> Self {
+    pub(crate) fn new(client: &'a Client, range: &'a KeyRange) -> Self {
         let from = Some(range.start());
         Self { client, range, from, at: None, objects: STORE_PAGE_OBJECTS_FIRST, is_small: false }
     }
 
     /// Begins at `key` instead.
-    pub fn starting_at(self, key: Bytes) -> Self {
+    pub(crate) fn starting_at(self, key: Bytes) -> Self {
         Self { from: Some(key), ..self }
     }
 
     /// Reads at `revision`, or at the present one.
-    pub fn at(self, revision: Option<Revision>) -> Self {
+    pub(crate) fn at(self, revision: Option<Revision>) -> Self {
         Self { at: revision, ..self }
-    }
-
-    /// Limits the first page to `objects`, in case the caller needs no more.
-    pub fn wanting(self, objects: usize) -> Self {
-        let wanted = i64::try_from(objects).unwrap_or(i64::MAX).max(1);
-        Self { objects: self.objects.min(wanted), ..self }
     }
 
     /// Reads small pages, for a client's request, of which many run at once. The first has `objects`.
@@ -62,7 +56,7 @@ impl<'a> Pages<'a> {
 
     /// The next page; `None` after the last. The first one may be empty. All have the revision that
     /// is read.
-    pub async fn next(&mut self) -> Result<Option<Page>, StoreError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Page>, StoreError> {
         let Some(from) = self.from.take() else { return Ok(None) };
         let mut page = loop {
             match self.client.page(self.range, from.clone(), self.objects, self.at).await {

@@ -13,17 +13,17 @@ use super::{EncodedObject, Revision, StoreError, encryption};
 
 /// One key with its value as the store has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub(crate) struct Record {
     /// The key.
-    pub key: Bytes,
+    pub(crate) key: Bytes,
     /// The stored bytes.
-    pub value: Bytes,
+    pub(crate) value: Bytes,
     /// When it was last written.
-    pub revision: Revision,
+    pub(crate) revision: Revision,
     /// The attached lease, or 0.
-    pub lease: i64,
+    pub(crate) lease: i64,
     /// Whether it should be rewritten, because its encryption key or its defaults are outdated.
-    pub is_stale: bool,
+    pub(crate) is_stale: bool,
 }
 
 impl Record {
@@ -31,13 +31,13 @@ impl Record {
     pub(crate) const UNKNOWN_FIELDS: &str = "unknownFields";
 
     /// The object, with its resourceVersion.
-    pub fn object(&self) -> Result<Value, StoreError> {
+    pub(crate) fn object(&self) -> Result<Value, StoreError> {
         decode(&self.key, &self.value, self.revision)
     }
 }
 
 /// The object in `value`, with its resourceVersion.
-pub fn decode(key: &[u8], value: &[u8], revision: Revision) -> Result<Value, StoreError> {
+pub(crate) fn decode(key: &[u8], value: &[u8], revision: Revision) -> Result<Value, StoreError> {
     let corrupt =
         |why: String| StoreError::Corrupt { key: String::from_utf8_lossy(key).into_owned(), why };
     if value.starts_with(encryption::PREFIX) {
@@ -119,7 +119,7 @@ fn defaulted(mut object: Value) -> Value {
 }
 
 /// The bytes to store for `object`.
-pub fn encode(object: &Value) -> Vec<u8> {
+pub(crate) fn encode(object: &Value) -> Vec<u8> {
     EncodedObject::new(object, Revision(0)).stored().concat()
 }
 

@@ -25,22 +25,22 @@ use crate::base::limits::{STORE_RESPONSE_BYTES_MAX, WATCH_REQUEST_QUEUE_MAX};
 
 /// One change of one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyEvent {
+pub(crate) struct KeyEvent {
     /// The revision of the change.
-    pub revision: Revision,
+    pub(crate) revision: Revision,
     /// The object's key.
-    pub key: Bytes,
+    pub(crate) key: Bytes,
     /// The new record, or `None` after a deletion.
-    pub now: Option<Record>,
+    pub(crate) now: Option<Record>,
 }
 
 /// The changes of one response, or only progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FeedItem {
+pub(crate) struct FeedItem {
     /// The changes, in order.
-    pub changes: Vec<KeyEvent>,
+    pub(crate) changes: Vec<KeyEvent>,
     /// All changes up to here were delivered.
-    pub revision: Revision,
+    pub(crate) revision: Revision,
 }
 
 /// The calls to KMS plugins for the seeds of one response. As `Shared`, it is `Sync` and `Debug`.
@@ -48,7 +48,7 @@ type SeedFetch = Shared<BoxFuture<'static, Result<(), StoreError>>>;
 
 /// An open watch.
 #[derive(Debug)]
-pub struct Feed {
+pub(crate) struct Feed {
     requests: mpsc::Sender<WatchRequest>,
     responses: tonic::Streaming<WatchResponse>,
     client: Client,
@@ -61,7 +61,7 @@ pub struct Feed {
 
 impl Feed {
     /// Watches `range` for changes after `after`.
-    pub async fn open(
+    pub(crate) async fn open(
         client: &Client,
         range: &KeyRange,
         after: Revision,
@@ -111,7 +111,7 @@ impl Feed {
     }
 
     /// Requests a progress notification.
-    pub fn request_progress(&self) {
+    pub(crate) fn request_progress(&self) {
         let progress = watch_request::RequestUnion::ProgressRequest(WatchProgressRequest {});
         // A full queue means that requests are under way already.
         let _ = self.requests.try_send(WatchRequest { request_union: Some(progress) });
@@ -120,7 +120,7 @@ impl Feed {
     /// The next changes or progress. An error ends the feed.
     ///
     /// Cancel safe: the next call continues with the same response and the same call to a KMS plugin.
-    pub async fn next(&mut self) -> Result<FeedItem, StoreError> {
+    pub(crate) async fn next(&mut self) -> Result<FeedItem, StoreError> {
         loop {
             if let Some((_, Some(seed_fetch))) = &self.received {
                 seed_fetch.clone().await?;

@@ -6,7 +6,7 @@ use super::{ApiError, Details};
 
 impl ApiError {
     /// An admission webhook's denial, with the Status that it returned, if any.
-    pub fn denied_by(webhook: &str, status: &Value) -> Self {
+    pub(crate) fn denied_by(webhook: &str, status: &Value) -> Self {
         let given = |field: &str| status[field].as_str().unwrap_or_default();
         let why = match (given("message"), given("reason")) {
             ("", "") => " without explanation".to_owned(),

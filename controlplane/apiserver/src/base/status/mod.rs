@@ -12,23 +12,23 @@ use serde::{Deserialize, Serialize};
 
 /// A resource as error texts name it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct GroupResource<'a> {
+pub(crate) struct GroupResource<'a> {
     /// API group, empty for the core group.
-    pub group: &'a str,
+    pub(crate) group: &'a str,
     /// The plural, such as `pods`.
-    pub resource: &'a str,
+    pub(crate) resource: &'a str,
 }
 
 impl<'a> GroupResource<'a> {
     /// A resource of a group.
-    pub fn new(group: &'a str, resource: &'a str) -> Self {
+    pub(crate) fn new(group: &'a str, resource: &'a str) -> Self {
         Self { group, resource }
     }
 }
 
 impl GroupResource<'static> {
     /// The resource of a kind.
-    pub fn of(kind: &Kind) -> Self {
+    pub(crate) fn of(kind: &Kind) -> Self {
         Self { group: kind.group, resource: kind.plural }
     }
 }
@@ -42,40 +42,40 @@ impl std::fmt::Display for GroupResource<'_> {
 
 /// One cause in `details.causes`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cause {
+pub(crate) struct Cause {
     /// Machine-readable, such as `FieldValueInvalid`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub reason: String,
+    pub(crate) reason: String,
     /// Human-readable.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub message: String,
+    pub(crate) message: String,
     /// The field, if one is at fault.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub field: String,
+    pub(crate) field: String,
 }
 
 /// `status.details`: what the error is about.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Details {
+pub(crate) struct Details {
     /// Name of the object.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub name: String,
+    pub(crate) name: String,
     /// API group.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub group: String,
+    pub(crate) group: String,
     /// The plural resource, or the kind for invalid objects.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub kind: String,
+    pub(crate) kind: String,
     /// Uid of the object.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub uid: String,
+    pub(crate) uid: String,
     /// Single causes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub causes: Vec<Cause>,
+    pub(crate) causes: Vec<Cause>,
     /// When to try again.
     #[serde(skip_serializing_if = "is_zero")]
-    pub retry_after_seconds: u32,
+    pub(crate) retry_after_seconds: u32,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's signature")]
@@ -85,17 +85,17 @@ fn is_zero(value: &u32) -> bool {
 
 /// `metadata` of a Status, which is a list's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ListMeta {
+pub(crate) struct ListMeta {
     /// The token with which an expired list can continue inconsistently.
     #[serde(rename = "continue", default, skip_serializing_if = "String::is_empty")]
-    pub next: String,
+    pub(crate) next: String,
 }
 
 /// A `metav1.Status`: the body of every error response, and of a finished deletion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[expect(clippy::struct_field_names, reason = "the field is named so on the wire")]
 #[serde(rename_all = "camelCase")]
-pub struct Status {
+pub(crate) struct Status {
     kind: &'static str,
     api_version: &'static str,
     metadata: ListMeta,
@@ -103,27 +103,27 @@ pub struct Status {
     status: &'static str,
     /// The text shown to a user.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub message: String,
+    pub(crate) message: String,
     /// The reason, empty for a success.
     #[serde(skip_serializing_if = "str::is_empty")]
-    pub reason: Cow<'static, str>,
+    pub(crate) reason: Cow<'static, str>,
     /// The object and the causes.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub details: Option<Details>,
+    pub(crate) details: Option<Details>,
     /// The HTTP status code, absent for a success.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub code: Option<u16>,
+    pub(crate) code: Option<u16>,
 }
 
 impl Status {
     /// The response to a deletion that removed the object.
-    pub fn deleted(resource: GroupResource<'_>, name: &str, uid: &str) -> Self {
+    pub(crate) fn deleted(resource: GroupResource<'_>, name: &str, uid: &str) -> Self {
         let details = Details { uid: uid.into(), ..about(resource, name) };
         Self::success(Some(details))
     }
 
     /// A bare success.
-    pub fn success(details: Option<Details>) -> Self {
+    pub(crate) fn success(details: Option<Details>) -> Self {
         Self {
             kind: "Status",
             api_version: "v1",
@@ -137,14 +137,14 @@ impl Status {
     }
 
     /// A success with an explicit code, such as a binding's `201`.
-    pub fn success_code(code: u16) -> Self {
+    pub(crate) fn success_code(code: u16) -> Self {
         Self { code: Some(code), ..Self::success(None) }
     }
 }
 
 /// A failed request's Status. Boxed, so that `Result`s stay small.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ApiError(Box<Status>);
+pub(crate) struct ApiError(Box<Status>);
 
 impl std::fmt::Display for ApiError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -181,34 +181,34 @@ impl ApiError {
     }
 
     /// The Status itself.
-    pub fn status(&self) -> &Status {
+    pub(crate) fn status(&self) -> &Status {
         &self.0
     }
 
     /// The HTTP status code.
-    pub fn code(&self) -> u16 {
+    pub(crate) fn code(&self) -> u16 {
         self.0.code.unwrap_or(500)
     }
 
     /// The reason, such as `NotFound`.
-    pub fn reason(&self) -> &str {
+    pub(crate) fn reason(&self) -> &str {
         &self.0.reason
     }
 
     /// Seconds for the header `Retry-After`, if the client should try again.
-    pub fn retry_after_seconds(&self) -> Option<u32> {
+    pub(crate) fn retry_after_seconds(&self) -> Option<u32> {
         self.0.details.as_ref().map(|d| d.retry_after_seconds).filter(|&s| s > 0)
     }
 
     /// Adds a cause.
-    pub fn with_cause(mut self, reason: &str, message: &str, field: &str) -> Self {
+    pub(crate) fn with_cause(mut self, reason: &str, message: &str, field: &str) -> Self {
         let cause = Cause { reason: reason.into(), message: message.into(), field: field.into() };
         self.0.details.get_or_insert_default().causes.push(cause);
         self
     }
 
     /// Sets one of the reasons that an admission policy may give, and the matching code.
-    pub fn with_reason(mut self, reason: &str) -> Self {
+    pub(crate) fn with_reason(mut self, reason: &str) -> Self {
         let code = match reason {
             "Unauthorized" => 401,
             "Forbidden" => 403,
@@ -221,7 +221,7 @@ impl ApiError {
     }
 
     /// Replaces the message, and the reason unless `reason` is empty.
-    pub fn saying(mut self, text: &str, reason: &'static str) -> Self {
+    pub(crate) fn saying(mut self, text: &str, reason: &'static str) -> Self {
         text.clone_into(&mut self.0.message);
         if !reason.is_empty() {
             self.0.reason = Cow::Borrowed(reason);
@@ -230,47 +230,41 @@ impl ApiError {
     }
 
     /// Sets the continue token.
-    pub fn with_continue(mut self, token: String) -> Self {
+    pub(crate) fn with_continue(mut self, token: String) -> Self {
         self.0.metadata.next = token;
         self
     }
 
     /// Puts `prefix: ` before the text.
-    pub fn with_prefix(mut self, prefix: &str) -> Self {
+    pub(crate) fn with_prefix(mut self, prefix: &str) -> Self {
         self.0.message = format!("{prefix}: {}", self.0.message);
         self
     }
 
     /// The error as bytes of JSON, as it stands in a response body.
-    pub fn to_json(&self) -> Vec<u8> {
+    pub(crate) fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(&*self.0).expect("a Status is plain strings and numbers")
     }
 
     /// 404 `pods "x" not found`.
-    pub fn not_found(resource: GroupResource<'_>, name: &str) -> Self {
+    pub(crate) fn not_found(resource: GroupResource<'_>, name: &str) -> Self {
         Self::new(404, "NotFound", format!("{resource} {name:?} not found"), about(resource, name))
     }
 
     /// 404 for a path that names no known resource or subresource.
-    pub fn unknown_resource() -> Self {
+    pub(crate) fn unknown_resource() -> Self {
         let text = "the server could not find the requested resource";
         Self::new(404, "NotFound", text, Details::default())
     }
 
-    /// The generic 404 with details, which Kubernetes returns for a subresource's missing parent.
-    pub fn unknown_resource_of(resource: GroupResource<'_>, name: &str) -> Self {
-        let text = "the server could not find the requested resource";
-        Self::new(404, "NotFound", text, about(resource, name))
-    }
-
     /// 409 `pods "x" already exists`.
-    pub fn already_exists(resource: GroupResource<'_>, name: &str) -> Self {
+    pub(crate) fn already_exists(resource: GroupResource<'_>, name: &str) -> Self {
         let text = format!("{resource} {name:?} already exists");
         Self::new(409, "AlreadyExists", text, about(resource, name))
     }
 
     /// 409 for a generated name that was taken each time.
-    pub fn generate_name_conflict(resource: GroupResource<'_>, name: &str) -> Self {
+    pub(crate) fn generate_name_conflict(resource: GroupResource<'_>, name: &str) -> Self {
         let text = format!(
             "{resource} {name:?} already exists, the server was not able to generate a unique name \
              for the object"
@@ -280,20 +274,20 @@ impl ApiError {
     }
 
     /// 409 `Operation cannot be fulfilled on pods "x": <why>`.
-    pub fn conflict(resource: GroupResource<'_>, name: &str, why: &str) -> Self {
+    pub(crate) fn conflict(resource: GroupResource<'_>, name: &str, why: &str) -> Self {
         let text = format!("Operation cannot be fulfilled on {resource} {name:?}: {why}");
         Self::new(409, "Conflict", text, about(resource, name))
     }
 
     /// 409 because the object changed since it was read.
-    pub fn modified(resource: GroupResource<'_>, name: &str) -> Self {
+    pub(crate) fn modified(resource: GroupResource<'_>, name: &str) -> Self {
         let why = "the object has been modified; please apply your changes to the latest version \
                    and try again";
         Self::conflict(resource, name, why)
     }
 
     /// 409 of a server-side apply, with a cause for each conflicting field's path and message.
-    pub fn apply_conflict(message: &str, conflicts: &[(String, String)]) -> Self {
+    pub(crate) fn apply_conflict(message: &str, conflicts: &[(String, String)]) -> Self {
         let cause = |(field, message): &(String, String)| Cause {
             reason: "FieldManagerConflict".into(),
             message: message.clone(),
@@ -304,7 +298,7 @@ impl ApiError {
     }
 
     /// 422 with a cause for each field error. `kind` is a kind such as `ConfigMap`.
-    pub fn invalid(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Self {
+    pub(crate) fn invalid(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Self {
         let causes = errors
             .iter()
             .map(|e| Cause {
@@ -319,28 +313,28 @@ impl ApiError {
     }
 
     /// 422 for query parameters: `ListOptions.meta.k8s.io "" is invalid: …`.
-    pub fn invalid_options(kind: &str, errors: &[FieldError]) -> Self {
+    pub(crate) fn invalid_options(kind: &str, errors: &[FieldError]) -> Self {
         Self::invalid("meta.k8s.io", kind, "", errors)
     }
 
     /// 422 without details, for a JSON patch that does not apply.
-    pub fn unprocessable() -> Self {
+    pub(crate) fn unprocessable() -> Self {
         let text = "the server rejected our request due to an error in our request";
         Self::new(422, "Invalid", text, Details::default())
     }
 
     /// 400.
-    pub fn bad_request(message: impl Into<String>) -> Self {
+    pub(crate) fn bad_request(message: impl Into<String>) -> Self {
         Self::new(400, "BadRequest", message, None)
     }
 
     /// 401.
-    pub fn unauthorized() -> Self {
+    pub(crate) fn unauthorized() -> Self {
         Self::new(401, "Unauthorized", "Unauthorized", None)
     }
 
     /// 403 `pods "x" is forbidden: <why>`; an empty name is left out.
-    pub fn forbidden(resource: GroupResource<'_>, name: &str, why: &str) -> Self {
+    pub(crate) fn forbidden(resource: GroupResource<'_>, name: &str, why: &str) -> Self {
         let text = if resource.resource.is_empty() {
             format!("forbidden: {why}")
         } else if name.is_empty() {
@@ -351,34 +345,26 @@ impl ApiError {
         Self::new(403, "Forbidden", text, about(resource, name))
     }
 
-    /// 405 for a verb that the resource does not have.
-    pub fn method_not_supported(resource: GroupResource<'_>, verb: &str) -> Self {
-        let text =
-            format!("{verb} is not supported on resources of kind {:?}", resource.to_string());
-        let details = Details { name: String::new(), ..about(resource, "") };
-        Self::new(405, "MethodNotAllowed", text, details)
-    }
-
     /// 405 for a path that exists, with another method.
-    pub fn method_not_allowed() -> Self {
+    pub(crate) fn method_not_allowed() -> Self {
         let text = "the server does not allow this method on the requested resource";
         Self::new(405, "MethodNotAllowed", text, Details::default())
     }
 
     /// 406 of a request for an object.
-    pub fn not_acceptable() -> Self {
+    pub(crate) fn not_acceptable() -> Self {
         Self::not_acceptable_text("406: Not Acceptable").with_available(
             "application/json, application/yaml, application/vnd.kubernetes.protobuf",
         )
     }
 
     /// 406 because the object cannot take the asked shape.
-    pub fn not_acceptable_transform(why: &str) -> Self {
+    pub(crate) fn not_acceptable_transform(why: &str) -> Self {
         Self::new(406, "NotAcceptable", why, None)
     }
 
     /// 406 that says which types there are.
-    pub fn not_acceptable_types(types: &[&str]) -> Self {
+    pub(crate) fn not_acceptable_types(types: &[&str]) -> Self {
         let list = types.join(", ");
         let text = format!("only the following media types are accepted: {list}");
         Self::new(406, "NotAcceptable", text, None)
@@ -394,7 +380,7 @@ impl ApiError {
     }
 
     /// 415 of a request body.
-    pub fn unsupported_media_type(accepted: &[&str]) -> Self {
+    pub(crate) fn unsupported_media_type(accepted: &[&str]) -> Self {
         let text = format!(
             "the body of the request was in an unknown format - accepted media types include: {}",
             accepted.join(", ")
@@ -403,56 +389,47 @@ impl ApiError {
     }
 
     /// 415 of a patch whose content type is no patch at all.
-    pub fn unsupported_patch_type() -> Self {
+    pub(crate) fn unsupported_patch_type() -> Self {
         let text = "415: Unsupported Media Type";
         Self::new(415, "UnsupportedMediaType", text, Details::default())
     }
 
     /// 413.
-    pub fn entity_too_large(message: impl Into<String>) -> Self {
+    pub(crate) fn entity_too_large(message: impl Into<String>) -> Self {
         let text = format!("Request entity too large: {}", message.into());
         Self::new(413, "RequestEntityTooLarge", text, None)
     }
 
     /// 410 for a history that is compacted or no longer cached.
-    pub fn expired(message: impl Into<String>) -> Self {
+    pub(crate) fn expired(message: impl Into<String>) -> Self {
         Self::new(410, "Expired", message, None)
     }
 
     /// 410 for a resource that is no longer served.
-    pub fn gone(message: impl Into<String>) -> Self {
+    pub(crate) fn gone(message: impl Into<String>) -> Self {
         Self::new(410, "Gone", message, None)
     }
 
     /// 504 `Timeout: <why>`.
-    pub fn timeout(why: &str, retry_after_seconds: u32) -> Self {
+    pub(crate) fn timeout(why: &str, retry_after_seconds: u32) -> Self {
         let details = Details { retry_after_seconds, ..Details::default() };
         Self::new(504, "Timeout", format!("Timeout: {why}"), details)
     }
 
     /// 504 for a resource version that the store has not reached.
-    pub fn resource_version_too_large(asked: i64, current: i64) -> Self {
+    pub(crate) fn resource_version_too_large(asked: i64, current: i64) -> Self {
         Self::timeout(&format!("Too large resource version: {asked}, current: {current}"), 1)
             .with_cause("ResourceVersionTooLarge", "Too large resource version", "")
     }
 
-    /// 500 `<action> <resource>` that the store did not answer in time.
-    pub fn server_timeout(resource: GroupResource<'_>, action: &str, retry: u32) -> Self {
-        let text = format!(
-            "The {action} operation against {resource} could not be completed at this time, please try again."
-        );
-        let details = Details { retry_after_seconds: retry, ..about(resource, "") };
-        Self::new(500, "ServerTimeout", text, details)
-    }
-
     /// 429.
-    pub fn too_many_requests(message: impl Into<String>, retry_after_seconds: u32) -> Self {
+    pub(crate) fn too_many_requests(message: impl Into<String>, retry_after_seconds: u32) -> Self {
         let details = Details { retry_after_seconds, ..Details::default() };
         Self::new(429, "TooManyRequests", message, details)
     }
 
     /// 503.
-    pub fn service_unavailable(message: impl Into<String>) -> Self {
+    pub(crate) fn service_unavailable(message: impl Into<String>) -> Self {
         Self::new(503, "ServiceUnavailable", message, None)
     }
 
@@ -465,12 +442,17 @@ impl ApiError {
     }
 
     /// 500 with a bare text and no reason, as Kubernetes answers an error it does not know.
-    pub fn generic(message: impl Into<String>) -> Self {
+    pub(crate) fn generic(message: impl Into<String>) -> Self {
         Self::new(500, "", message, None)
     }
 
     /// A backend's error response, worded as client-go does.
-    pub fn from_backend(code: u16, resource: GroupResource<'_>, name: &str, text: &str) -> Self {
+    pub(crate) fn from_backend(
+        code: u16,
+        resource: GroupResource<'_>,
+        name: &str,
+        text: &str,
+    ) -> Self {
         let about = about(resource, name);
         let place = format!("( {resource} {name})");
         let unexpected = |error: Self| error.with_cause("UnexpectedServerResponse", text, "");
@@ -495,7 +477,7 @@ impl ApiError {
     }
 
     /// 500 `Internal error occurred: <why>`.
-    pub fn internal(why: impl std::fmt::Display) -> Self {
+    pub(crate) fn internal(why: impl std::fmt::Display) -> Self {
         let message = why.to_string();
         let details = Details {
             causes: vec![Cause { message: message.clone(), ..Cause::default() }],

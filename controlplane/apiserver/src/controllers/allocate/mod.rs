@@ -25,8 +25,8 @@ use crate::base::status::ApiError;
 use crate::security::admission::{Allocator, Attributes, Operation, Reservation};
 use pool::{Owner, Pool, PoolKind};
 
-pub use ranges::Ranges;
-pub use repair::Repair;
+pub(crate) use ranges::Ranges;
+pub(crate) use repair::Repair;
 
 /// Random attempts before the pool is scanned for a free value.
 const GUESSES: usize = 8;
@@ -35,7 +35,7 @@ const ROUNDS: usize = 8;
 
 /// The allocator of services.
 #[derive(Clone, Debug)]
-pub struct Services {
+pub(crate) struct Services {
     addresses: Pool,
     ports: Pool,
     ranges: Arc<Ranges>,
@@ -44,7 +44,7 @@ pub struct Services {
 
 impl Services {
     /// An allocator of the given ranges in a store.
-    pub fn new(client: Client, ranges: Arc<Ranges>, port_range: (u16, u16)) -> Self {
+    pub(crate) fn new(client: Client, ranges: Arc<Ranges>, port_range: (u16, u16)) -> Self {
         let addresses = Pool::new(client.clone(), PoolKind::Address);
         Self { addresses, ports: Pool::new(client, PoolKind::Port), ranges, port_range }
     }

@@ -34,7 +34,7 @@ const RETRY: Duration = Duration::from_millis(500);
 
 /// The ranges from which cluster IPs are allocated.
 #[derive(Debug)]
-pub struct Ranges {
+pub(crate) struct Ranges {
     own: ServiceRanges,
     others: RwLock<BTreeMap<String, Vec<IpNet>>>,
 }

@@ -20,7 +20,7 @@ use crate::base::status::ApiError;
 const PERIOD: Duration = Duration::from_secs(75);
 
 /// The repair loop, with the suspected leaks of its last pass.
-pub struct Repair {
+pub(crate) struct Repair {
     services: Services,
     objects: Arc<dyn Objects>,
     orphans: BTreeMap<String, Revision>,
@@ -34,12 +34,12 @@ impl std::fmt::Debug for Repair {
 
 impl Repair {
     /// Repairs the pools of `services` against the Services in `objects`.
-    pub fn new(services: Services, objects: Arc<dyn Objects>) -> Self {
+    pub(crate) fn new(services: Services, objects: Arc<dyn Objects>) -> Self {
         Self { services, objects, orphans: BTreeMap::new() }
     }
 
     /// Repairs periodically until `shutdown`.
-    pub async fn run(mut self, shutdown: Shutdown) {
+    pub(crate) async fn run(mut self, shutdown: Shutdown) {
         loop {
             if let Err(error) = offload::scope(Box::pin(self.once())).await {
                 tracing::warn!(%error, "cannot repair Service address and port allocations");

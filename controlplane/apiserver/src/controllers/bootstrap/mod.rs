@@ -42,25 +42,25 @@ const LEAVE_MAX: Duration = Duration::from_secs(5);
 
 /// The bootstrap controller.
 #[derive(Clone, Debug)]
-pub struct Bootstrap {
+pub(crate) struct Bootstrap {
     /// The client that writes the objects.
-    pub client: Loopback,
+    pub(crate) client: Loopback,
     /// The store, which holds the API servers' endpoint leases.
-    pub store: Client,
+    pub(crate) store: Client,
     /// This server's advertised address.
-    pub address: IpAddr,
+    pub(crate) address: IpAddr,
     /// This server's port.
-    pub port: u16,
+    pub(crate) port: u16,
     /// The cluster IP of the `kubernetes` Service.
-    pub service_address: IpAddr,
+    pub(crate) service_address: IpAddr,
     /// The address of the service `kube-dns`, if the range has room for it.
-    pub dns_address: Option<IpAddr>,
+    pub(crate) dns_address: Option<IpAddr>,
     /// The host name in this server's identity Lease.
-    pub hostname: String,
+    pub(crate) hostname: String,
     /// What is created beyond Kubernetes' own objects.
-    pub defaults: ClusterDefaults,
+    pub(crate) defaults: ClusterDefaults,
     /// Set once the objects that readiness needs exist.
-    pub done: Arc<AtomicBool>,
+    pub(crate) done: Arc<AtomicBool>,
 }
 
 /// Steps that run once per start, so that an administrator's later changes stay.

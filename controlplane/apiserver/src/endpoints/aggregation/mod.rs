@@ -57,7 +57,7 @@ const HEADER_ESCAPES: &AsciiSet =
 
 /// The servers that extend this one.
 #[derive(Clone, Debug)]
-pub struct Aggregation(Arc<Inner>);
+pub(crate) struct Aggregation(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -71,7 +71,7 @@ struct Inner {
 
 /// The APIServices with a Service, compiled.
 #[derive(Debug)]
-pub struct Remotes {
+pub(crate) struct Remotes {
     identity: KeyCert,
     by_name: RwLock<BTreeMap<String, Arc<Remote>>>,
 }
@@ -86,7 +86,7 @@ struct Remote {
 
 impl Remotes {
     /// `identity` is the client certificate for extension servers.
-    pub fn new(identity: KeyCert) -> Arc<Self> {
+    pub(crate) fn new(identity: KeyCert) -> Arc<Self> {
         Arc::new(Self { identity, by_name: RwLock::default() })
     }
 
@@ -130,7 +130,7 @@ impl View for Remotes {
 
 impl Aggregation {
     /// The extensions of a registry's server.
-    pub fn new(registry: Arc<Registry>, remotes: Arc<Remotes>) -> Self {
+    pub(crate) fn new(registry: Arc<Registry>, remotes: Arc<Remotes>) -> Self {
         Self(Arc::new(Inner {
             registry,
             remotes,
@@ -153,12 +153,12 @@ impl Aggregation {
     }
 
     /// The extension servers' discovery information.
-    pub fn described(&self) -> Arc<Vec<RemoteVersion>> {
+    pub(crate) fn described(&self) -> Arc<Vec<RemoteVersion>> {
         self.0.described.read().clone()
     }
 
     /// Whether a request belongs to an extension server.
-    pub fn has(&self, info: &RequestInfo) -> bool {
+    pub(crate) fn has(&self, info: &RequestInfo) -> bool {
         self.find(info).is_some()
     }
 
@@ -177,7 +177,7 @@ impl Aggregation {
     }
 
     /// Proxies a request to its extension server.
-    pub async fn answer(&self, request: ApiRequest) -> Response {
+    pub(crate) async fn answer(&self, request: ApiRequest) -> Response {
         let Some(remote) = self.find(&request.info) else {
             return exchange::text(StatusCode::NOT_FOUND, "404 page not found\n");
         };

@@ -41,7 +41,7 @@ const STREAM_PROTOCOL: &str = "x-stream-protocol-version";
 
 /// Connects clients with pods.
 #[derive(Debug)]
-pub struct Connections {
+pub(crate) struct Connections {
     registry: Arc<Registry>,
     nodes: Nodes,
     admission: Chain,
@@ -61,7 +61,7 @@ struct UpgradeRequest {
 
 impl Connections {
     /// Serves the pods of `registry`.
-    pub fn new(
+    pub(crate) fn new(
         registry: Arc<Registry>,
         nodes: Nodes,
         admission: Chain,
@@ -72,13 +72,13 @@ impl Connections {
     }
 
     /// Whether a request is for one of these subresources.
-    pub fn answers(info: &RequestInfo) -> bool {
+    pub(crate) fn answers(info: &RequestInfo) -> bool {
         let streams = ["attach", "exec", "portforward", "proxy"];
         info.api_group.is_empty() && streams.contains(&info.subresource.as_str())
     }
 
     /// Answers such a request.
-    pub async fn answer(&self, request: ApiRequest) -> Response {
+    pub(crate) async fn answer(&self, request: ApiRequest) -> Response {
         if request.info.subresource == "proxy" {
             return self.proxy(request).await;
         }

@@ -2,7 +2,7 @@
 
 /// A form of the documents at `/api` and `/apis`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Form {
+pub(crate) enum Form {
     /// Versions or groups only.
     Plain,
     /// All resources at once.
@@ -13,7 +13,7 @@ pub enum Form {
 
 impl Form {
     /// The response's `Content-Type`.
-    pub fn content_type(self) -> &'static str {
+    pub(crate) fn content_type(self) -> &'static str {
         match self {
             Self::Plain => "application/json",
             Self::AggregatedV2 => {

@@ -18,14 +18,14 @@ use serde_json::Value;
 use crate::base::exchange::{self, Response};
 use crate::base::status::ApiError;
 
-pub use accept::Form;
+pub(crate) use accept::Form;
 pub(crate) use derived::{Apis, Derived};
 pub(crate) use priority::priority;
-pub use remote::RemoteVersion;
+pub(crate) use remote::RemoteVersion;
 
 /// The documents of the kinds that are served. Those at `/api` and `/apis` are cached, by [`Form`].
 #[derive(Debug, Default)]
-pub struct Discovery {
+pub(crate) struct Discovery {
     server_address: String,
     core: [Derived<Document>; 3],
     groups: [Derived<Document>; 3],
@@ -39,7 +39,7 @@ struct Document {
 
 impl Discovery {
     /// The documents of a server that others reach at `server_address` (`host:port`).
-    pub fn new(server_address: &str) -> Self {
+    pub(crate) fn new(server_address: &str) -> Self {
         Self { server_address: server_address.into(), ..Self::default() }
     }
 

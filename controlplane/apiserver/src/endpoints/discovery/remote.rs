@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 /// A group version that an extension API server provides.
 #[derive(Clone, Debug, PartialEq)]
-pub struct RemoteVersion {
+pub(crate) struct RemoteVersion {
     pub(super) group: String,
     pub(super) version: String,
     /// `groupPriorityMinimum` and `versionPriority`.
@@ -22,7 +22,7 @@ pub struct RemoteVersion {
 
 impl RemoteVersion {
     /// Combines an APIService's spec with its server's discovery results.
-    pub fn new(spec: &Value, resources: Value, openapi: Option<&str>) -> Self {
+    pub(crate) fn new(spec: &Value, resources: Value, openapi: Option<&str>) -> Self {
         let text = |field: &str| spec[field].as_str().unwrap_or_default().to_owned();
         let number = |field: &str| spec[field].as_i64().unwrap_or_default();
         Self {
@@ -36,17 +36,17 @@ impl RemoteVersion {
     }
 
     /// Its key in the OpenAPI v3 index, and its document's URL.
-    pub fn openapi(&self) -> Option<(String, &str)> {
+    pub(crate) fn openapi(&self) -> Option<(String, &str)> {
         Some((format!("apis/{}/{}", self.group, self.version), self.openapi.as_deref()?))
     }
 
     /// Marks it stale.
-    pub fn stale(self) -> Self {
+    pub(crate) fn stale(self) -> Self {
         Self { is_fresh: false, ..self }
     }
 
     /// Whether this is the version of an APIService with this spec.
-    pub fn is(&self, spec: &Value) -> bool {
+    pub(crate) fn is(&self, spec: &Value) -> bool {
         spec["group"] == self.group.as_str() && spec["version"] == self.version.as_str()
     }
 

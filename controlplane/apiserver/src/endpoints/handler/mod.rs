@@ -72,7 +72,7 @@ use crate::security::authz::Authorizer;
 
 /// Serves the resources of a registry.
 #[derive(Clone, Debug)]
-pub struct Handlers(Arc<Inner>);
+pub(crate) struct Handlers(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -107,7 +107,8 @@ struct Call {
 
 impl Handlers {
     /// Handlers on a registry, with an admission chain.
-    pub fn new(registry: Arc<Registry>, admission: Chain) -> Self {
+    #[cfg(test)]
+    pub(crate) fn new(registry: Arc<Registry>, admission: Chain) -> Self {
         let (bearers, authorizer, watches) = (None, None, watch::slots());
         Self(Arc::new(Inner {
             registry,
@@ -123,8 +124,8 @@ impl Handlers {
         }))
     }
 
-    /// Like `new`, but also serves tokens, access reviews and resource metrics.
-    pub fn with_identities(
+    /// Handlers that also serve tokens, access reviews and resource metrics.
+    pub(crate) fn with_identities(
         registry: Arc<Registry>,
         admission: Chain,
         bearers: Arc<Bearers>,

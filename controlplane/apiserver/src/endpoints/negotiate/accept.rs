@@ -9,7 +9,7 @@ use crate::backend::storage::ManagedFields;
 
 /// A serialization format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub(crate) enum Format {
     /// `application/json`
     Json,
     /// `application/yaml`
@@ -20,7 +20,7 @@ pub enum Format {
 
 impl Format {
     /// Its `Content-Type`.
-    pub fn content_type(self) -> &'static str {
+    pub(crate) fn content_type(self) -> &'static str {
         match self {
             Self::Json => "application/json",
             Self::Yaml => "application/yaml",
@@ -31,7 +31,7 @@ impl Format {
 
 /// The transformation that `as=` requests, with its `meta.k8s.io` version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
+pub(crate) enum Shape {
     /// The objects themselves.
     Object,
     /// A `Table`.
@@ -44,29 +44,29 @@ pub enum Shape {
 
 /// The representations that an endpoint supports besides plain JSON and YAML.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Offer {
+pub(crate) struct Offer {
     /// The objects in protobuf.
-    pub protobuf: bool,
+    pub(crate) protobuf: bool,
     /// Tables.
-    pub tables: bool,
+    pub(crate) tables: bool,
     /// `PartialObjectMetadata`, in every format.
-    pub metadata: bool,
+    pub(crate) metadata: bool,
 }
 
 impl Offer {
     /// The representations of errors.
-    pub const ERRORS: Self = Self { protobuf: true, tables: false, metadata: false };
+    pub(crate) const ERRORS: Self = Self { protobuf: true, tables: false, metadata: false };
 }
 
 /// A format and a shape.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Negotiated {
+pub(crate) struct Negotiated {
     /// The format.
-    pub format: Format,
+    pub(crate) format: Format,
     /// The shape.
-    pub shape: Shape,
+    pub(crate) shape: Shape,
     /// Only JSON objects and their metadata can be had without managed fields.
-    pub managed: ManagedFields,
+    pub(crate) managed: ManagedFields,
 }
 
 impl Default for Negotiated {
@@ -77,7 +77,7 @@ impl Default for Negotiated {
 
 impl Negotiated {
     /// The first acceptable form, or `None` if there is none. No header accepts everything.
-    pub fn from_accept(header: &str, offer: Offer) -> Option<Self> {
+    pub(crate) fn from_accept(header: &str, offer: Offer) -> Option<Self> {
         if header.trim().is_empty() {
             return Some(Self::default());
         }

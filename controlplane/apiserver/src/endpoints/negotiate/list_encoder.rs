@@ -27,13 +27,13 @@ const ENVELOPE_TAIL_BYTES: usize = 4;
 
 /// The metadata of a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ListMeta {
+pub(crate) struct ListMeta {
     /// The revision of the list.
-    pub revision: Revision,
+    pub(crate) revision: Revision,
     /// Where the next page begins, empty if there is none.
-    pub next: String,
+    pub(crate) next: String,
     /// How many objects follow, if that is known.
-    pub remaining: Option<i64>,
+    pub(crate) remaining: Option<i64>,
 }
 
 impl ListMeta {

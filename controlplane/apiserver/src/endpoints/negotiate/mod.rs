@@ -7,11 +7,10 @@ mod list;
 mod list_encoder;
 mod table;
 
-pub use accept::{Format, Negotiated, Offer, Shape};
+pub(crate) use accept::{Format, Negotiated, Offer, Shape};
 pub(crate) use items::Items;
-pub(crate) use list_encoder::ListEncoder;
-pub use list_encoder::ListMeta;
-pub use table::{IncludeObject, partial_metadata};
+pub(crate) use list_encoder::{ListEncoder, ListMeta};
+pub(crate) use table::{IncludeObject, partial_metadata};
 
 use std::borrow::Cow;
 
@@ -31,20 +30,20 @@ const FORMATS: &[&str] = &["application/json", "application/yaml", protobuf::MED
 
 /// The negotiated encoder of a response.
 #[derive(Clone, Debug)]
-pub struct Output {
+pub(crate) struct Output {
     /// The negotiated form.
-    pub form: Negotiated,
+    pub(crate) form: Negotiated,
     /// The `includeObject` of Table rows.
-    pub include: IncludeObject,
+    pub(crate) include: IncludeObject,
     /// Whether JSON is indented.
-    pub pretty: bool,
+    pub(crate) pretty: bool,
     /// The time up to which tables count ages, in milliseconds since 1970, if it is not the present.
-    pub now: Option<u64>,
+    pub(crate) now: Option<u64>,
 }
 
 impl Output {
     /// The output for a request about objects of a kind, or about one of their subresources.
-    pub fn negotiate(
+    pub(crate) fn negotiate(
         headers: &HeaderMap,
         query: &Query,
         kind: &Kind,
@@ -71,12 +70,12 @@ impl Output {
     }
 
     /// A key for cached frames: equal keys produce equal bytes.
-    pub fn words(&self) -> String {
+    pub(crate) fn words(&self) -> String {
         format!("{:?} {:?}", self.form, self.include)
     }
 
     /// A response with one object.
-    pub fn object(
+    pub(crate) fn object(
         &self,
         status: StatusCode,
         kind: &Kind,
@@ -87,7 +86,7 @@ impl Output {
     }
 
     /// Whether the cached bytes of an object of `kind` are in the form asked for.
-    pub fn is_verbatim(&self, kind: &Kind) -> bool {
+    pub(crate) fn is_verbatim(&self, kind: &Kind) -> bool {
         self.form.shape == Shape::Object
             && self.form.format == Format::Json
             && !self.pretty
@@ -95,7 +94,7 @@ impl Output {
     }
 
     /// A response with an entry's cached bytes.
-    pub fn verbatim(&self, status: StatusCode, entry: &Entry) -> Response {
+    pub(crate) fn verbatim(&self, status: StatusCode, entry: &Entry) -> Response {
         let [head, tail] = entry.encoded.object(self.form.managed);
         exchange::with_type(status, Format::Json.content_type(), [head, tail, b"\n"].concat())
     }
@@ -122,12 +121,12 @@ impl Output {
     }
 
     /// A response with an object of another kind, such as a Scale, without transformation.
-    pub fn plain(&self, status: StatusCode, object: &Value) -> Response {
+    pub(crate) fn plain(&self, status: StatusCode, object: &Value) -> Response {
         self.respond(status, object)
     }
 
     /// Applies the requested transformation to one object.
-    pub fn shaped<'a>(
+    pub(crate) fn shaped<'a>(
         &self,
         kind: &Kind,
         object: &'a Value,
@@ -196,7 +195,7 @@ impl Output {
 
 /// Re-encodes an error response in the format that the client accepts. Other responses are
 /// unchanged.
-pub fn error_as_accepted(mut response: Response, accept: Option<&HeaderValue>) -> Response {
+pub(crate) fn error_as_accepted(mut response: Response, accept: Option<&HeaderValue>) -> Response {
     let Some(error) = response.extensions_mut().remove::<ApiError>() else { return response };
     let accept = accept.and_then(|one| one.to_str().ok()).unwrap_or_default();
     let form = Negotiated::from_accept(accept, Offer::ERRORS).unwrap_or_default();

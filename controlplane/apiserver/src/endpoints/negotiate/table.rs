@@ -11,7 +11,7 @@ use crate::base::status::ApiError;
 
 /// How much of its object a Table row includes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum IncludeObject {
+pub(crate) enum IncludeObject {
     /// Nothing.
     None,
     /// The metadata.
@@ -23,7 +23,7 @@ pub enum IncludeObject {
 
 impl IncludeObject {
     /// Reads the parameter `includeObject`.
-    pub fn parse(text: &str) -> Result<Self, ApiError> {
+    pub(crate) fn parse(text: &str) -> Result<Self, ApiError> {
         match text {
             "" | "Metadata" => Ok(Self::Metadata),
             "None" => Ok(Self::None),
@@ -84,7 +84,7 @@ fn columns(kind: &Kind) -> Value {
 }
 
 /// The `PartialObjectMetadata` of an object.
-pub fn partial_metadata(object: &Value, version: &str) -> Value {
+pub(crate) fn partial_metadata(object: &Value, version: &str) -> Value {
     json!({
         "kind": "PartialObjectMetadata",
         "apiVersion": format!("meta.k8s.io/{version}"),

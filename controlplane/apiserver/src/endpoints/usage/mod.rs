@@ -43,7 +43,7 @@ pub(crate) type LocalNodes = Arc<OnceLock<SummaryOf>>;
 
 /// The resource metrics of nodes and pods.
 #[derive(Clone, Debug)]
-pub struct Usage {
+pub(crate) struct Usage {
     registry: Arc<Registry>,
     nodes: Nodes,
     local: LocalNodes,
@@ -58,7 +58,7 @@ impl std::fmt::Debug for SummaryOf {
 
 impl Usage {
     /// Scrapes the nodes in `registry`.
-    pub fn new(registry: Arc<Registry>, nodes: Nodes) -> Self {
+    pub(crate) fn new(registry: Arc<Registry>, nodes: Nodes) -> Self {
         Self { registry, nodes, local: Arc::default(), last: Arc::default() }
     }
 
@@ -67,7 +67,7 @@ impl Usage {
     }
 
     /// NodeMetrics of the selected nodes that have a sample.
-    pub async fn of_nodes(&self, selection: &Selection) -> Result<Vec<Value>, ApiError> {
+    pub(crate) async fn of_nodes(&self, selection: &Selection) -> Result<Vec<Value>, ApiError> {
         let readings = self.readings().await?;
         let now = timestamp();
         let items = self.objects("nodes", selection).await?;
@@ -81,7 +81,7 @@ impl Usage {
     }
 
     /// PodMetrics of the selected pods whose containers all have a sample.
-    pub async fn of_pods(&self, selection: &Selection) -> Result<Vec<Value>, ApiError> {
+    pub(crate) async fn of_pods(&self, selection: &Selection) -> Result<Vec<Value>, ApiError> {
         let readings = self.readings().await?;
         let now = timestamp();
         let items = self.objects("pods", selection).await?;

@@ -16,7 +16,7 @@ use crate::base::user::MASTERS;
 
 /// A parsed `RuleWithOperations`.
 #[derive(Clone, Debug)]
-pub struct Rule {
+pub(crate) struct Rule {
     operations: Vec<String>,
     groups: Vec<String>,
     versions: Vec<String>,
@@ -29,18 +29,18 @@ pub struct Rule {
 }
 
 /// A request that is being matched, with the state that all its matches share.
-pub struct Question<'a> {
+pub(crate) struct Question<'a> {
     /// The request.
-    pub attributes: &'a Attributes<'a>,
+    pub(crate) attributes: &'a Attributes<'a>,
     /// Access to other objects.
-    pub objects: &'a dyn Objects,
+    pub(crate) objects: &'a dyn Objects,
     /// The equivalent resources.
     others: OnceLock<Vec<KindRef>>,
 }
 
 /// The version in which a webhook or policy receives the object.
 #[derive(Clone, Debug)]
-pub enum Form {
+pub(crate) enum Form {
     /// The request's version.
     Own,
     /// An equivalent kind.
@@ -49,7 +49,7 @@ pub enum Form {
 
 /// Rules and selectors.
 #[derive(Clone, Debug)]
-pub struct Matching {
+pub(crate) struct Matching {
     rules: Arc<[Rule]>,
     is_exact: bool,
     namespaces: LabelSelector,
@@ -58,7 +58,7 @@ pub struct Matching {
 
 impl Rule {
     /// Parses a `RuleWithOperations`.
-    pub fn new(rule: &Value) -> Self {
+    pub(crate) fn new(rule: &Value) -> Self {
         let texts = |field: &str| -> Vec<String> {
             let all = rule[field].as_array().into_iter().flatten();
             all.filter_map(|one| one.as_str().map(str::to_owned)).collect()
@@ -83,7 +83,7 @@ impl Rule {
     }
 
     /// Whether the rule matches this operation and resource.
-    pub fn takes(&self, operation: Operation, kind: &Kind, subresource: &str) -> bool {
+    pub(crate) fn takes(&self, operation: Operation, kind: &Kind, subresource: &str) -> bool {
         let has = |all: &[String], one: &str| all.iter().any(|given| given == "*" || given == one);
         let is = |given: &str, one: &str| given == "*" || given == one;
         self.namespaced.is_none_or(|namespaced| namespaced == kind.namespaced)
@@ -105,12 +105,12 @@ impl std::fmt::Debug for Question<'_> {
 
 impl<'a> Question<'a> {
     /// Starts matching a request.
-    pub fn new(attributes: &'a Attributes<'a>, objects: &'a dyn Objects) -> Self {
+    pub(crate) fn new(attributes: &'a Attributes<'a>, objects: &'a dyn Objects) -> Self {
         Self { attributes, objects, others: OnceLock::new() }
     }
 
     /// The equivalent resources: those that share the request's storage.
-    pub fn others(&self) -> &[KindRef] {
+    pub(crate) fn others(&self) -> &[KindRef] {
         self.others.get_or_init(|| {
             let Attributes { kind, subresource, .. } = self.attributes;
             let is_other = |other: &&KindRef| {
@@ -141,7 +141,7 @@ impl<'a> Question<'a> {
     }
 
     /// The kind that `form` stands for.
-    pub fn kind<'k>(&'k self, form: &'k Form) -> &'k Kind {
+    pub(crate) fn kind<'k>(&'k self, form: &'k Form) -> &'k Kind {
         match form {
             Form::Own => self.attributes.kind,
             Form::Other(kind) => kind,
@@ -149,7 +149,7 @@ impl<'a> Question<'a> {
     }
 
     /// Converts an object of the request to `form`.
-    pub async fn shown<'v>(
+    pub(crate) async fn shown<'v>(
         &self,
         form: &Form,
         object: &'v Value,
@@ -165,7 +165,7 @@ impl<'a> Question<'a> {
 
     /// Defaults an object that was mutated in `form`, and converts it back to the request's
     /// version.
-    pub async fn restored(&self, form: &Form, mut object: Value) -> Result<Value, ApiError> {
+    pub(crate) async fn restored(&self, form: &Form, mut object: Value) -> Result<Value, ApiError> {
         if !self.is_whole() {
             return Ok(object);
         }
@@ -203,7 +203,7 @@ pub(super) async fn namespace_named(
 
 impl Matching {
     /// Parses `matchPolicy`, both selectors, and the rules in the field named by `rules`.
-    pub fn new(source: &Value, rules: &str) -> Result<Self, SelectorError> {
+    pub(crate) fn new(source: &Value, rules: &str) -> Result<Self, SelectorError> {
         let all = source[rules].as_array().into_iter().flatten();
         Ok(Self {
             rules: all.map(Rule::new).collect(),
@@ -214,7 +214,7 @@ impl Matching {
     }
 
     /// The version in which a rule matches the request, if any does.
-    pub fn form(&self, question: &Question<'_>) -> Option<Form> {
+    pub(crate) fn form(&self, question: &Question<'_>) -> Option<Form> {
         if holds_floating_address(question.attributes) {
             return None;
         }
@@ -237,7 +237,11 @@ impl Matching {
     }
 
     /// Whether the selectors match the namespace, and the old or the new object.
-    pub async fn selects(&self, question: &Question<'_>, object: &Value) -> Result<bool, ApiError> {
+    pub(crate) async fn selects(
+        &self,
+        question: &Question<'_>,
+        object: &Value,
+    ) -> Result<bool, ApiError> {
         let is_selected = self.labels_match(question, object).await?;
         // Every webhook and policy gets here before it sees an object.
         if is_selected && question.attributes.passes.is_folded {

@@ -1,8 +1,8 @@
 //! The admission chain, with the plugins in Kubernetes' order. Plugins read other objects through
-//! [`Objects`].
+//! `Objects`.
 //!
 //! On a create, `admit` runs before the strategy prepares the object, and `validate` on the final
-//! object. Both also run on dry runs, and `admit` may be reinvoked (see [`Passes`]).
+//! object. Both also run on dry runs, and `admit` may be reinvoked (see `Passes`).
 
 mod admin_access;
 mod certificates;
@@ -12,7 +12,7 @@ mod ingress_class;
 mod limit_ranger;
 mod live_lookup;
 mod manifests;
-pub mod matching;
+pub(crate) mod matching;
 pub(crate) mod mirror_pod;
 mod namespace_lifecycle;
 mod node_audience;
@@ -59,13 +59,13 @@ use crate::security::authz::Authorizer;
 
 pub(crate) use certificates::is_authorized_for_signer;
 pub(crate) use namespace_lifecycle::namespace_terminating;
-pub use passes::Passes;
-pub use reserve::{Allocator, Reservation};
+pub(crate) use passes::Passes;
+pub(crate) use reserve::{Allocator, Reservation};
 pub use settings::AdmissionConfig;
 
 /// The operation that is being admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operation {
+pub(crate) enum Operation {
     /// POST, or a PUT/PATCH that creates.
     Create,
     /// PUT or PATCH.
@@ -78,7 +78,7 @@ pub enum Operation {
 
 impl Operation {
     /// The name in rules and AdmissionReviews.
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Create => "CREATE",
             Self::Update => "UPDATE",
@@ -93,37 +93,37 @@ static NO_OPTIONS: Value = Value::Null;
 
 /// The request as admission plugins see it.
 #[derive(Debug)]
-pub struct Attributes<'a> {
+pub(crate) struct Attributes<'a> {
     /// The requesting user.
-    pub user: &'a User,
+    pub(crate) user: &'a User,
     /// The operation.
-    pub operation: Operation,
+    pub(crate) operation: Operation,
     /// The kind whose resource is addressed.
-    pub kind: &'a Kind,
+    pub(crate) kind: &'a Kind,
     /// The subresource, empty for the object itself.
-    pub subresource: &'a str,
+    pub(crate) subresource: &'a str,
     /// The namespace, empty for cluster-scoped objects.
-    pub namespace: &'a str,
+    pub(crate) namespace: &'a str,
     /// The name; empty on a create with generateName.
-    pub name: &'a str,
+    pub(crate) name: &'a str,
     /// The name in the request's path; empty on a POST to a collection.
-    pub path_name: &'a str,
+    pub(crate) path_name: &'a str,
     /// The stored object, on update and delete.
-    pub old: Option<&'a Value>,
+    pub(crate) old: Option<&'a Value>,
     /// Whether nothing will be stored.
-    pub dry_run: bool,
+    pub(crate) dry_run: bool,
     /// The options as an object (`CreateOptions`, `DeleteOptions`, …); null on CONNECT.
-    pub options: &'a Value,
+    pub(crate) options: &'a Value,
     /// Where warnings for the client and audit annotations go.
-    pub notes: Warnings,
+    pub(crate) notes: Warnings,
     /// The reinvocation context.
-    pub passes: Passes,
+    pub(crate) passes: Passes,
 }
 
 impl<'a> Attributes<'a> {
     /// An operation on the collection of a cluster-scoped kind, without options. The other fields are
     /// set with `..Attributes::new(…)`.
-    pub fn new(user: &'a User, operation: Operation, kind: &'a Kind) -> Self {
+    pub(crate) fn new(user: &'a User, operation: Operation, kind: &'a Kind) -> Self {
         Self {
             user,
             operation,
@@ -141,7 +141,7 @@ impl<'a> Attributes<'a> {
     }
 
     /// Sets the request's options.
-    pub fn with_options(self, options: &'a Value) -> Self {
+    pub(crate) fn with_options(self, options: &'a Value) -> Self {
         Self { options, ..self }
     }
 
@@ -153,33 +153,33 @@ impl<'a> Attributes<'a> {
 
     /// Group, version and kind of the object that is sent: a subresource may have its own, such as
     /// a Scale.
-    pub fn object_kind(&self) -> (&'a str, &'a str, &'a str) {
+    pub(crate) fn object_kind(&self) -> (&'a str, &'a str, &'a str) {
         self.kind.object_kind(self.subresource)
     }
 
     /// The namespace that counts for rules: a Namespace is in itself.
-    pub fn effective_namespace(&self) -> &'a str {
+    pub(crate) fn effective_namespace(&self) -> &'a str {
         let is_namespace = self.kind.group.is_empty() && self.kind.plural == "namespaces";
         if is_namespace { self.name } else { self.namespace }
     }
 
     /// The resource as error texts name it.
-    pub fn resource(&self) -> GroupResource<'static> {
+    pub(crate) fn resource(&self) -> GroupResource<'static> {
         GroupResource::of(self.kind)
     }
 
     /// Whether the object itself of `plural` in `group` is addressed, no subresource.
-    pub fn is_object(&self, group: &str, plural: &str) -> bool {
+    pub(crate) fn is_object(&self, group: &str, plural: &str) -> bool {
         self.subresource.is_empty() && self.kind.group == group && self.kind.plural == plural
     }
 
     /// 403 with `why`.
-    pub fn forbidden(&self, why: &str) -> ApiError {
+    pub(crate) fn forbidden(&self, why: &str) -> ApiError {
         ApiError::forbidden(self.resource(), self.name, why)
     }
 
     /// Like `forbidden`, but falls back to `generateName` for an object without a name.
-    pub fn refused(&self, object: &Value, why: &str) -> ApiError {
+    pub(crate) fn refused(&self, object: &Value, why: &str) -> ApiError {
         let of = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
         let names = [self.name, of("name"), of("generateName")];
         let name = names.into_iter().find(|name| !name.is_empty()).unwrap_or("Unknown");
@@ -188,7 +188,7 @@ impl<'a> Attributes<'a> {
 }
 
 /// One admission plugin.
-pub trait Plugin: Send + Sync {
+pub(crate) trait Plugin: Send + Sync {
     /// The plugin's name, as `--enable-admission-plugins` has it.
     fn name(&self) -> &'static str;
 
@@ -219,7 +219,7 @@ pub trait Plugin: Send + Sync {
 
 /// The parsed objects that plugins consult, kept current by the watch caches.
 #[derive(Clone, Debug, Default)]
-pub struct Policies {
+pub(crate) struct Policies {
     ingress_classes: Arc<ingress_class::DefaultClasses>,
     limits: Arc<limit_ranger::LimitRanges>,
     priorities: Arc<priority::PriorityClasses>,
@@ -242,7 +242,7 @@ pub struct Policies {
 
 impl Policies {
     /// Each view, with the group and resource that feed it.
-    pub fn views(&self) -> Vec<(&'static str, &'static str, Arc<dyn View>)> {
+    pub(crate) fn views(&self) -> Vec<(&'static str, &'static str, Arc<dyn View>)> {
         let (mutating, validating) = (&self.mutating_webhooks, &self.validating_webhooks);
         vec![
             ("", "limitranges", self.limits.clone()),
@@ -265,7 +265,7 @@ impl Policies {
 
 /// The ordered plugins and the allocators. Clones share them.
 #[derive(Clone, Default)]
-pub struct Chain {
+pub(crate) struct Chain {
     plugins: Arc<[Box<dyn Plugin>]>,
     allocators: Arc<[Arc<dyn Allocator>]>,
     services: WithFamilies,
@@ -297,7 +297,7 @@ impl Chain {
 
     /// The plugins that Kubernetes runs by default, as far as their kinds are served, in its order.
     /// The error is a plugin name in `config` that is unknown.
-    pub fn standard(
+    pub(crate) fn standard(
         config: &AdmissionConfig,
         objects: &Arc<dyn Objects>,
         authorizer: &Authorizer,
@@ -368,7 +368,8 @@ impl Chain {
     }
 
     /// A chain of `plugins`, without allocators.
-    pub fn new(plugins: Vec<Box<dyn Plugin>>) -> Self {
+    #[cfg(test)]
+    pub(crate) fn new(plugins: Vec<Box<dyn Plugin>>) -> Self {
         let needs_whole_objects = !plugins.is_empty();
         Self { plugins: plugins.into(), needs_whole_objects, ..Self::default() }
     }
@@ -405,7 +406,7 @@ impl Chain {
     }
 
     /// The mutating pass: after decoding and defaulting, before the strategy prepares the object.
-    pub async fn admit(
+    pub(crate) async fn admit(
         &self,
         attributes: &Attributes<'_>,
         object: &mut Value,
@@ -428,7 +429,7 @@ impl Chain {
     }
 
     /// The validating pass: on the final object, before anything is stored.
-    pub async fn validate(
+    pub(crate) async fn validate(
         &self,
         attributes: &Attributes<'_>,
         object: Option<&Value>,
@@ -443,13 +444,13 @@ impl Chain {
     }
 
     /// Both passes of a deletion.
-    pub async fn delete(&self, attributes: &Attributes<'_>) -> Result<(), ApiError> {
+    pub(crate) async fn delete(&self, attributes: &Attributes<'_>) -> Result<(), ApiError> {
         self.admit(attributes, &mut Value::Null).await?;
         self.validate(attributes, None).await
     }
 
     /// Both passes of a connection with `options`, such as a `PodExecOptions`.
-    pub async fn connect(
+    pub(crate) async fn connect(
         &self,
         attributes: &Attributes<'_>,
         options: &mut Value,
@@ -460,7 +461,7 @@ impl Chain {
 
     /// Allocates what a valid object needs, just before it is stored. The caller must commit or
     /// abort the reservation.
-    pub async fn reserve(
+    pub(crate) async fn reserve(
         &self,
         attributes: &Attributes<'_>,
         object: &mut Value,
@@ -479,7 +480,7 @@ impl Chain {
     }
 
     /// Releases a deleted object's allocations.
-    pub async fn release(&self, attributes: &Attributes<'_>, object: &Value) {
+    pub(crate) async fn release(&self, attributes: &Attributes<'_>, object: &Value) {
         for allocator in &*self.allocators {
             allocator.release(attributes, object).await;
         }

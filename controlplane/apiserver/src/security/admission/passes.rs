@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 /// The mutating passes of one admission.
 #[derive(Debug, Default)]
-pub struct Passes {
+pub(crate) struct Passes {
     is_wanted: AtomicBool,
     is_second: AtomicBool,
     plugin_states: Mutex<BTreeMap<&'static str, Box<dyn Any + Send>>>,
@@ -19,17 +19,17 @@ pub struct Passes {
 
 impl Passes {
     /// Requests reinvocation. It has no effect during the second pass.
-    pub fn ask_again(&self) {
+    pub(crate) fn ask_again(&self) {
         self.is_wanted.store(true, Ordering::Relaxed);
     }
 
     /// Whether this is the second pass.
-    pub fn is_second(&self) -> bool {
+    pub(crate) fn is_second(&self) -> bool {
         self.is_second.load(Ordering::Relaxed)
     }
 
     /// Calls `use_it` with the plugin's state for this request, which starts as the default.
-    pub fn remember<T, R>(&self, plugin: &'static str, use_it: impl FnOnce(&mut T) -> R) -> R
+    pub(crate) fn remember<T, R>(&self, plugin: &'static str, use_it: impl FnOnce(&mut T) -> R) -> R
     where
         T: Default + Send + 'static,
     {

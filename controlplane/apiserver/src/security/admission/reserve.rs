@@ -10,7 +10,7 @@ use super::Attributes;
 use crate::base::status::ApiError;
 
 /// Allocates from one pool.
-pub trait Allocator: Send + Sync {
+pub(crate) trait Allocator: Send + Sync {
     /// Allocates what the final object needs and sets it in the object. A dry run sets values
     /// without allocating them.
     fn reserve<'a>(
@@ -30,7 +30,7 @@ pub trait Allocator: Send + Sync {
 /// The allocations for an object that is about to be stored.
 #[must_use = "a reservation is either committed or aborted"]
 #[derive(Default)]
-pub struct Reservation {
+pub(crate) struct Reservation {
     on_commit: Vec<BoxFuture<'static, ()>>,
     on_abort: Vec<BoxFuture<'static, ()>>,
 }
@@ -43,36 +43,36 @@ impl std::fmt::Debug for Reservation {
 
 impl Reservation {
     /// A reservation of nothing.
-    pub fn none() -> Self {
+    pub(crate) fn none() -> Self {
         Self::default()
     }
 
     /// Adds an action for a successful write, to release what the object no longer uses.
-    pub fn on_commit(&mut self, undo: BoxFuture<'static, ()>) {
+    pub(crate) fn on_commit(&mut self, undo: BoxFuture<'static, ()>) {
         self.on_commit.push(undo);
     }
 
     /// Adds an action for a failed write, to release the new allocations.
-    pub fn on_abort(&mut self, undo: BoxFuture<'static, ()>) {
+    pub(crate) fn on_abort(&mut self, undo: BoxFuture<'static, ()>) {
         self.on_abort.push(undo);
     }
 
     /// The object was stored.
-    pub async fn commit(self) {
+    pub(crate) async fn commit(self) {
         for one in self.on_commit {
             one.await;
         }
     }
 
     /// The object was not stored.
-    pub async fn abort(self) {
+    pub(crate) async fn abort(self) {
         for one in self.on_abort {
             one.await;
         }
     }
 
     /// Combines two reservations.
-    pub fn and(mut self, other: Self) -> Self {
+    pub(crate) fn and(mut self, other: Self) -> Self {
         self.on_commit.extend(other.on_commit);
         self.on_abort.extend(other.on_abort);
         self

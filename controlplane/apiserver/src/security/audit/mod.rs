@@ -39,7 +39,7 @@ pub struct AuditConfig {
 
 /// The audit log of a server.
 #[derive(Debug)]
-pub struct Audit {
+pub(crate) struct Audit {
     policy: Policy,
     log: Log,
 }

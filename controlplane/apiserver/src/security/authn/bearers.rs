@@ -12,7 +12,7 @@ use crate::base::status::ApiError;
 use crate::base::user::User;
 
 /// The union of the token authenticators.
-pub struct Bearers {
+pub(crate) struct Bearers {
     pub(super) own: Arc<Tokens>,
     pub(super) static_tokens: StaticTokens,
     pub(super) issuers: Vec<oidc::Authenticator>,

@@ -53,7 +53,7 @@ impl TokenKeys {
     }
 
     /// Adds the verification keys in `pem`. `from` names the file in errors.
-    pub fn trust(&mut self, pem: &str, from: &str) -> Result<(), BadKey> {
+    pub(crate) fn trust(&mut self, pem: &str, from: &str) -> Result<(), BadKey> {
         let named = |why| BadKey(format!(" in {from}: {why}"));
         for public in PublicKey::all_from_pem(pem).map_err(named)? {
             let key = TokenKey::new(public).map_err(named)?;
@@ -82,12 +82,12 @@ impl TokenKeys {
     }
 
     /// The public keys as JSON Web Keys.
-    pub fn jwks(&self) -> Vec<Value> {
+    pub(crate) fn jwks(&self) -> Vec<Value> {
         self.keys.iter().map(TokenKey::jwk).collect()
     }
 
     /// The distinct signing algorithms.
-    pub fn algorithms(&self) -> Vec<&'static str> {
+    pub(crate) fn algorithms(&self) -> Vec<&'static str> {
         let mut names: Vec<_> =
             self.keys.iter().map(|key| key.verifier.algorithm().name()).collect();
         names.sort_unstable();

@@ -11,7 +11,7 @@ mod legacy;
 pub(crate) mod oidc;
 mod settings;
 mod static_tokens;
-pub mod token;
+pub(crate) mod token;
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use http::HeaderMap;
 use http::header::{AUTHORIZATION, SEC_WEBSOCKET_PROTOCOL};
 use kijabi_common::clock;
 
-pub use self::bearers::Bearers;
+pub(crate) use self::bearers::Bearers;
 use self::front_proxy::RequestHeaders;
 use self::oidc::file::Anonymous;
 pub use self::settings::{AuthenticationConfig, Oidc};
@@ -38,7 +38,7 @@ const CLUSTER_INFO_PATH: &str = "/api/v1/namespaces/kube-public/configmaps/clust
 
 /// Authenticates requests.
 #[derive(Clone, Debug)]
-pub struct Authenticator {
+pub(crate) struct Authenticator {
     bearers: Arc<Bearers>,
     proxies: RequestHeaders,
     anonymous: Anonymous,
@@ -54,7 +54,7 @@ impl Authenticator {
     }
 
     /// The user, or 401. Headers that carry identities are removed.
-    pub async fn authenticate(
+    pub(crate) async fn authenticate(
         &self,
         peer: &PeerIdentity,
         info: &RequestInfo,

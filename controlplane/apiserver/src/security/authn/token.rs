@@ -30,43 +30,43 @@ const PRIVATE: &str = "kubernetes.io";
 
 /// What a token is issued for.
 #[derive(Debug)]
-pub struct Subject<'a> {
+pub(crate) struct Subject<'a> {
     /// The account's namespace.
-    pub namespace: &'a str,
+    pub(crate) namespace: &'a str,
     /// The account's name.
-    pub name: &'a str,
+    pub(crate) name: &'a str,
     /// The account's uid.
-    pub uid: &'a str,
+    pub(crate) uid: &'a str,
     /// What the token is bound to.
-    pub bound: Bound,
+    pub(crate) bound: Bound,
     /// The intended audiences.
-    pub audiences: &'a [String],
+    pub(crate) audiences: &'a [String],
     /// The token's lifetime.
-    pub seconds: i64,
+    pub(crate) seconds: i64,
 }
 
 /// The names and UIDs of a token's bound objects. It is valid only while they exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Bound {
+pub(crate) struct Bound {
     /// The pod.
-    pub pod: Option<(String, String)>,
+    pub(crate) pod: Option<(String, String)>,
     /// The node, or the node of the pod.
-    pub node: Option<(String, String)>,
+    pub(crate) node: Option<(String, String)>,
     /// The secret.
-    pub secret: Option<(String, String)>,
+    pub(crate) secret: Option<(String, String)>,
 }
 
 /// The accepted issuers and audiences.
 #[derive(Clone, Debug)]
-pub struct Issuers {
+pub(crate) struct Issuers {
     /// The first issues new tokens. The others are still accepted.
-    pub names: Vec<String>,
+    pub(crate) names: Vec<String>,
     /// The API server's audiences.
-    pub audiences: Vec<String>,
+    pub(crate) audiences: Vec<String>,
 }
 
 /// Issues and checks tokens.
-pub struct Tokens {
+pub(crate) struct Tokens {
     keys: Arc<TokenKeys>,
     issuers: Issuers,
     objects: Arc<dyn Objects>,
@@ -84,7 +84,7 @@ impl std::fmt::Debug for Tokens {
 
 impl Tokens {
     /// Tokens of `issuers`, signed with `keys`.
-    pub fn new(keys: Arc<TokenKeys>, issuers: Issuers, objects: Arc<dyn Objects>) -> Self {
+    pub(crate) fn new(keys: Arc<TokenKeys>, issuers: Issuers, objects: Arc<dyn Objects>) -> Self {
         Self {
             keys,
             issuers,
@@ -97,12 +97,12 @@ impl Tokens {
 
     /// Whether the token injected into pods stays valid for a year, for as long as its pod exists,
     /// because many clients read it only once (KEP-1205). Nodes still replace it within the hour.
-    pub fn extending_expiration(self, extends_expiration: bool) -> Self {
+    pub(crate) fn extending_expiration(self, extends_expiration: bool) -> Self {
         Self { extends_expiration, ..self }
     }
 
     /// Whether bootstrap tokens authenticate.
-    pub fn taking_bootstrap_tokens(self, has_bootstrap_auth: bool) -> Self {
+    pub(crate) fn taking_bootstrap_tokens(self, has_bootstrap_auth: bool) -> Self {
         Self { has_bootstrap_auth, ..self }
     }
 
@@ -111,12 +111,12 @@ impl Tokens {
     }
 
     /// The API server's audiences.
-    pub fn audiences(&self) -> &[String] {
+    pub(crate) fn audiences(&self) -> &[String] {
         &self.issuers.audiences
     }
 
     /// Issues a token. Also returns its expiry, in seconds since the epoch.
-    pub fn issue(&self, subject: &Subject<'_>) -> Result<(String, i64), ApiError> {
+    pub(crate) fn issue(&self, subject: &Subject<'_>) -> Result<(String, i64), ApiError> {
         let now = now_seconds();
         let expires = now + subject.seconds;
         let account = json!({"name": subject.name, "uid": subject.uid});
@@ -151,12 +151,13 @@ impl Tokens {
     }
 
     /// The token's user, or `None` if it is not valid for this server.
-    pub async fn authenticate(&self, token: &str) -> Result<Option<User>, ApiError> {
+    #[cfg(test)]
+    pub(crate) async fn authenticate(&self, token: &str) -> Result<Option<User>, ApiError> {
         Ok(self.authenticate_for(token, self.audiences()).await?.map(|(user, _)| user))
     }
 
     /// The token's user and those of `audiences` that it is valid for, if any.
-    pub async fn authenticate_for(
+    pub(crate) async fn authenticate_for(
         &self,
         token: &str,
         audiences: &[String],

@@ -58,7 +58,7 @@ impl Default for AuthorizationConfig {
 
 /// Decides what users may do.
 #[derive(Clone)]
-pub struct Authorizer {
+pub(crate) struct Authorizer {
     objects: Arc<dyn Objects>,
     policy: Arc<Policy>,
     modes: Arc<[Mode]>,
@@ -99,7 +99,7 @@ impl Authorizer {
     }
 
     /// 403 if `user` may not do this.
-    pub async fn authorize(&self, user: &User, info: &RequestInfo) -> Result<(), ApiError> {
+    pub(crate) async fn authorize(&self, user: &User, info: &RequestInfo) -> Result<(), ApiError> {
         match self.decide(user, info.verb, info).await? {
             Decision::Allow => Ok(()),
             Decision::NoOpinion(why) | Decision::Deny(why) => Err(refusal(user, info, &why)),
@@ -191,7 +191,7 @@ impl Authorizer {
 
     /// The `status` of a SubjectAccessReview. `verb` is separate because a review may name any
     /// verb, while `info` holds only those of requests.
-    pub async fn review(
+    pub(crate) async fn review(
         &self,
         user: &User,
         verb: &str,
@@ -219,7 +219,7 @@ impl Authorizer {
     }
 
     /// The `status` of a SelfSubjectRulesReview: what `user` may do in a namespace.
-    pub fn rules_status(&self, user: &User, namespace: &str) -> Value {
+    pub(crate) fn rules_status(&self, user: &User, namespace: &str) -> Value {
         let (mut rules, mut errors): (Vec<Rule>, Vec<String>) = Default::default();
         if self.modes.contains(&Mode::Rbac) {
             (rules, errors) = self.policy.rules_of(user, namespace);
@@ -264,7 +264,7 @@ impl Authorizer {
 }
 
 /// The 403 for `user` and this request.
-pub fn refusal(user: &User, info: &RequestInfo, why: &str) -> ApiError {
+pub(crate) fn refusal(user: &User, info: &RequestInfo, why: &str) -> ApiError {
     let reason = if why.is_empty() { String::new() } else { format!(": {why}") };
     let who = &user.name;
     if !info.is_resource {

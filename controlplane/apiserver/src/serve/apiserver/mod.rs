@@ -49,7 +49,7 @@ use crate::serve::certificates::Certificates;
 use crate::serve::filters::{Filters, InFlight};
 use crate::serve::flowcontrol::{FlowControl, Table};
 use crate::serve::server;
-pub use crate::serve::start_error::StartError;
+use crate::serve::start_error::StartError;
 use crate::serve::tls::ServerTls;
 
 /// Poll interval while caches fill.
@@ -61,7 +61,6 @@ pub struct ApiServer {
     local_addr: SocketAddr,
     pki: Arc<Pki>,
     encryption: Option<Arc<Encryption>>,
-    loopback: Loopback,
     ranges: ServiceRanges,
     local_nodes: LocalNodes,
     bootstrapped: Arc<AtomicBool>,
@@ -130,7 +129,6 @@ impl ApiServer {
             local_addr,
             pki,
             encryption,
-            loopback,
             ranges,
             local_nodes: backend.local_nodes,
             bootstrapped,
@@ -173,11 +171,6 @@ impl ApiServer {
         summary_of: impl Fn(&str) -> Option<Vec<u8>> + Send + Sync + 'static,
     ) {
         self.local_nodes.get_or_init(|| SummaryOf(Box::new(summary_of)));
-    }
-
-    /// Requests from inside the process.
-    pub fn loopback(&self) -> &Loopback {
-        &self.loopback
     }
 
     /// Stops it: no new connections, open requests may end, watches are closed.

@@ -8,7 +8,7 @@ use crate::base::request::RequestInfo;
 
 /// The numbers of read-only and mutating requests in flight.
 #[derive(Debug, Default)]
-pub struct InFlight {
+pub(crate) struct InFlight {
     read_only: AtomicUsize,
     mutating: AtomicUsize,
 }

@@ -35,29 +35,29 @@ use crate::security::authz::Authorizer;
 use crate::security::impersonation;
 use crate::serve::flowcontrol::{Admitted, FlowControl};
 
-pub use inflight::InFlight;
+pub(crate) use inflight::InFlight;
 
 /// The filter chain and the router behind it.
 #[derive(Debug)]
-pub struct Filters {
+pub(crate) struct Filters {
     /// Authenticates requests.
-    pub authenticator: Authenticator,
+    pub(crate) authenticator: Authenticator,
     /// Authorizes requests.
-    pub authorizer: Authorizer,
+    pub(crate) authorizer: Authorizer,
     /// The audit log, if one is configured.
-    pub audit: Option<Arc<Audit>>,
+    pub(crate) audit: Option<Arc<Audit>>,
     /// API Priority and Fairness.
-    pub flow: FlowControl,
+    pub(crate) flow: FlowControl,
     /// Counts requests in flight.
-    pub in_flight: InFlight,
+    pub(crate) in_flight: InFlight,
     /// How long a request may take, unless it is long-running.
-    pub request_timeout: Duration,
+    pub(crate) request_timeout: Duration,
     /// Request metrics.
-    pub metrics: Arc<Metrics>,
+    pub(crate) metrics: Arc<Metrics>,
     /// Where requests go.
-    pub router: Router,
+    pub(crate) router: Router,
     /// Ends open streams when the server stops.
-    pub shutdown: Shutdown,
+    pub(crate) shutdown: Shutdown,
 }
 
 /// HTTP/2 has the host in the URI, not in a header.
@@ -71,7 +71,7 @@ fn fill_in_host(parts: &mut http::request::Parts) {
 
 impl Filters {
     /// Answers one request of a connection.
-    pub async fn serve(
+    pub(crate) async fn serve(
         &self,
         peer: &PeerIdentity,
         request: http::Request<RequestBody>,

@@ -46,7 +46,7 @@ const PERIOD: Duration = Duration::from_secs(10);
 
 /// Admits requests by priority level.
 #[derive(Debug)]
-pub struct FlowControl {
+pub(crate) struct FlowControl {
     table: Arc<Table>,
     registry: Arc<Registry>,
 }

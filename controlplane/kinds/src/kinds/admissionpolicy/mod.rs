@@ -17,16 +17,16 @@ use crate::strategy::Strategy;
 
 /// The strategy for admission policies.
 #[derive(Debug)]
-pub struct AdmissionPolicy {
+pub(crate) struct AdmissionPolicy {
     /// Whether this is MutatingAdmissionPolicy.
-    pub is_mutating: bool,
+    pub(crate) is_mutating: bool,
 }
 
 /// The strategy for admission policy bindings.
 #[derive(Debug)]
-pub struct AdmissionPolicyBinding {
+pub(crate) struct AdmissionPolicyBinding {
     /// Whether this is MutatingAdmissionPolicyBinding.
-    pub is_mutating: bool,
+    pub(crate) is_mutating: bool,
 }
 
 /// Defaults a `MatchResources`.

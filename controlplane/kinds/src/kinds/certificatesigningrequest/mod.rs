@@ -21,7 +21,7 @@ const FAILED: &str = "Failed";
 
 /// The strategy for CertificateSigningRequests.
 #[derive(Debug)]
-pub struct CertificateSigningRequest;
+pub(crate) struct CertificateSigningRequest;
 
 impl Strategy for CertificateSigningRequest {
     fn prepare_create(&self, object: &mut Value) {

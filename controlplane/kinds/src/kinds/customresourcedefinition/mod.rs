@@ -20,11 +20,11 @@ use super::show;
 use crate::strategy::Strategy;
 
 /// Keeps a CRD until its custom resources are deleted.
-pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
+pub(crate) const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 
 /// The strategy for CustomResourceDefinitions.
 #[derive(Debug)]
-pub struct CustomResourceDefinition;
+pub(crate) struct CustomResourceDefinition;
 
 impl Strategy for CustomResourceDefinition {
     fn default(&self, object: &mut Value) {

@@ -32,7 +32,7 @@ const fn condition(
 }
 
 /// Deletion of the CRD was requested.
-pub const PENDING: Condition = condition(
+pub(crate) const PENDING: Condition = condition(
     "Terminating",
     true,
     "InstanceDeletionPending",

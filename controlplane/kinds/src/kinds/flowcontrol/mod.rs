@@ -36,11 +36,11 @@ pub(crate) const PRIORITY_LEVEL: &[Column] = &[
 
 /// The strategy for FlowSchemas.
 #[derive(Debug)]
-pub struct FlowSchema;
+pub(crate) struct FlowSchema;
 
 /// The strategy for PriorityLevelConfigurations.
 #[derive(Debug)]
-pub struct PriorityLevelConfiguration;
+pub(crate) struct PriorityLevelConfiguration;
 
 fn prepare_create(object: &mut Value) {
     object.put("status", json!({}));

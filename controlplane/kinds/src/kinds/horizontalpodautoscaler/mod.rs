@@ -5,7 +5,7 @@
 
 mod check;
 mod targets;
-pub mod v1;
+pub(crate) mod v1;
 
 use jiff::Timestamp;
 use kijabi_model::field::FieldError;
@@ -18,7 +18,7 @@ use crate::strategy::Strategy;
 
 /// The strategy for autoscaling/v2 HorizontalPodAutoscalers.
 #[derive(Debug)]
-pub struct HorizontalPodAutoscaler;
+pub(crate) struct HorizontalPodAutoscaler;
 
 /// The default target CPU utilization.
 const CPU_PERCENT: i64 = 80;

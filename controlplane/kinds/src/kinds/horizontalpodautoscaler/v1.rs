@@ -12,7 +12,7 @@ use crate::strategy::Strategy;
 
 /// The strategy for autoscaling/v1 HorizontalPodAutoscalers.
 #[derive(Debug)]
-pub struct Older;
+pub(crate) struct Older;
 
 const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
@@ -191,7 +191,7 @@ fn cpu_percent(metric: &Value) -> Option<i64> {
 }
 
 /// Converts v2 to v1.
-pub fn from_stored(object: &mut Value) {
+pub(crate) fn from_stored(object: &mut Value) {
     let (spec, status) = (object.get_or_null("spec").clone(), object.get_or_null("status").clone());
     let (cpu, others): (Vec<_>, Vec<_>) =
         spec.list("metrics").iter().cloned().partition(|it| cpu_percent(it).is_some());
@@ -237,7 +237,7 @@ pub fn from_stored(object: &mut Value) {
 }
 
 /// Converts v1 to v2. Annotations that do not parse are dropped.
-pub fn to_stored(object: &mut Value) {
+pub(crate) fn to_stored(object: &mut Value) {
     let mut annotations = take_annotations(object);
     let mut noted = |key: &str| {
         let text = annotations.remove(key)?;

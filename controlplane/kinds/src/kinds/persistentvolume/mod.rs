@@ -25,7 +25,7 @@ const LAST_CHANGE: &str = "lastPhaseTransitionTime";
 
 /// The strategy for PersistentVolumes.
 #[derive(Debug)]
-pub struct PersistentVolume;
+pub(crate) struct PersistentVolume;
 
 impl Strategy for PersistentVolume {
     fn default(&self, object: &mut Value) {

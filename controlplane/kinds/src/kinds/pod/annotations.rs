@@ -198,7 +198,10 @@ mod tests {
             for (new, old, refused) in
                 [(&free, &none, 1), (&free, &confined, 1), (&none, &confined, 1), (&free, &free, 0)]
             {
-                for errors in [kind.update_errors(new, old), kind.status_update_errors(new, old)] {
+                for errors in [
+                    kind.update_errors_by(kind.rules(), new, old),
+                    kind.status_update_errors(new, old),
+                ] {
                     let fields: Vec<_> = errors.into_iter().map(|error| error.field).collect();
                     assert_eq!(fields, vec![format!("metadata.annotations[{key}]"); refused]);
                 }

@@ -84,7 +84,7 @@ fn all_containers<'a>(spec: &'a Value, path: &'a str) -> impl Iterator<Item = (&
 
 /// The strategy for Pods.
 #[derive(Debug)]
-pub struct Pod;
+pub(crate) struct Pod;
 
 impl Strategy for Pod {
     fn default(&self, object: &mut Value) {

@@ -21,10 +21,10 @@ use crate::strategy::Strategy;
 
 /// The strategy for Services in an IPv4-only cluster.
 #[derive(Debug)]
-pub struct Service;
+pub(crate) struct Service;
 
 /// Prepares and validates Services in a cluster with these IP families, primary first. For
-/// everything else, use [`Service`].
+/// everything else, use `Service`.
 #[derive(Clone, Debug)]
 pub struct WithFamilies(pub Cow<'static, [&'static str]>);
 

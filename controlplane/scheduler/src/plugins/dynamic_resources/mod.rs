@@ -28,7 +28,7 @@ use kijabi_client::time::{now, now_time};
 
 use self::request::Request;
 use crate::cluster::{Cluster, Slot};
-pub use crate::devices::Devices;
+use crate::devices::Devices;
 use crate::devices::{Assignment, Inventory};
 use crate::errors::ClaimError;
 use crate::framework::{Filter, Plugin, Reason, Refusal, Score, View, normalize_to_highest};
@@ -73,7 +73,7 @@ pub(crate) fn may_need_devices(pod: &PodInfo) -> bool {
 }
 
 /// The filter, if the pod has resource claims or requests extended resources.
-pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
+pub(crate) fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
     if !may_need_devices(pod) {
         return None;
     }
@@ -83,14 +83,18 @@ pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> 
 }
 
 /// The score, if a request of the pod has alternatives (KEP-4816).
-pub fn prepare_score(pod: &PodInfo, cluster: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
+pub(crate) fn prepare_score(
+    pod: &PodInfo,
+    cluster: &mut Cluster,
+    _: &[Slot],
+) -> Option<Box<dyn Score>> {
     let claims = PodClaims::of(pod, &cluster.devices).ok()?;
     let has_choice = claims.own.requests.iter().any(|request| request.0.len() > 1);
     has_choice.then(|| Box::new(claims) as Box<dyn Score>)
 }
 
 /// Allocates the pod's claims on the chosen node. The devices count as in use from now on.
-pub fn reserve(pod: &PodInfo, cluster: &mut Cluster, node: &str) {
+pub(crate) fn reserve(pod: &PodInfo, cluster: &mut Cluster, node: &str) {
     if may_need_devices(pod)
         && pod.profile.filters_with("DynamicResources")
         && let Ok(claims) = PodClaims::of(pod, &cluster.devices)

@@ -28,7 +28,7 @@ struct Required {
 
 /// Applies to pods with required terms, and to those that an existing or nominated pod's
 /// anti-affinity may match.
-pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
+pub(crate) fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
     let wanted = query(pod.terms(Rule::Affinity));
     let mut count = |query: &Query, term: &Term| {
         cluster.selected(query, Partition::by_label(&term.topology_key))

@@ -2,8 +2,8 @@
 //!
 //! Terms work both ways: an existing pod can attract or repel a new one that has no terms itself.
 
-pub mod filter;
-pub mod score;
+pub(crate) mod filter;
+pub(crate) mod score;
 
 use std::cmp::Reverse;
 use std::sync::Arc;

@@ -10,7 +10,7 @@ use crate::pod::PodInfo;
 use crate::topology::Partition;
 
 /// Applies to pods with preferences, and pods that a placed pod's terms select.
-pub fn prepare(pod: &PodInfo, cluster: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
+pub(crate) fn prepare(pod: &PodInfo, cluster: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
     let mut parts = Vec::new();
     for term in &pod.affinity_terms {
         if let Rule::Preference(weight) = term.rule {

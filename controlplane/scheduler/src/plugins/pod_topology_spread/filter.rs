@@ -22,7 +22,7 @@ struct Hard {
 struct HardSpread(Vec<Hard>);
 
 /// Applies to pods with hard constraints.
-pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
+pub(crate) fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
     let hard = constraints(pod, cluster, true);
     if hard.is_empty() {
         return None;

@@ -3,8 +3,8 @@
 //! A pod without constraints is still spread over hostnames and zones if a Service or its
 //! controller selects it.
 
-pub mod filter;
-pub mod score;
+pub(crate) mod filter;
+pub(crate) mod score;
 
 use kijabi_model::well_known::HOSTNAME;
 use kube::core::{Expression, Selector, SelectorExt as _};

@@ -34,7 +34,11 @@ struct SoftSpread {
 }
 
 /// Applies to pods with soft constraints, explicit or default.
-pub fn prepare(pod: &PodInfo, cluster: &mut Cluster, feasible: &[Slot]) -> Option<Box<dyn Score>> {
+pub(crate) fn prepare(
+    pod: &PodInfo,
+    cluster: &mut Cluster,
+    feasible: &[Slot],
+) -> Option<Box<dyn Score>> {
     let spreads = constraints(pod, cluster, false);
     if spreads.is_empty() {
         return None;
