@@ -117,7 +117,7 @@ pub(super) fn recover(
         }
         Some(last) => {
             if last.torn {
-                truncate_torn_tail(&last, options)?;
+                truncate_torn_tail(&last)?;
             }
             Ok(Recovered { log_index, segments, offset: last.end })
         }
@@ -157,20 +157,23 @@ fn start_segment(
     mut segments: Vec<(Arc<Segment>, Option<u64>)>,
     options: &WalOptions,
 ) -> Result<Recovered, WalError> {
-    let create = if segments.is_empty() { segment::create } else { segment::create_for_purge };
-    let (segment, offset) =
-        create(vfs, dir, sequence, &log_index.hard_state, options.segment_bytes)?;
+    // The room that an earlier run has left is for the entries that are now applied again.
+    let bytes =
+        if segments.is_empty() { options.segment_bytes } else { segment::PREAMBLE_BYTES as u64 };
+    let (segment, offset) = segment::create(vfs, dir, sequence, &log_index.hard_state, bytes)?;
     segments.push((Arc::new(segment), None));
     Ok(Recovered { log_index, segments, offset })
 }
 
 /// Zeros the torn tail, so that it cannot later be mistaken for valid frames.
-fn truncate_torn_tail(last: &ScannedSegment, options: &WalOptions) -> Result<(), WalError> {
+fn truncate_torn_tail(last: &ScannedSegment) -> Result<(), WalError> {
     let ScannedSegment { segment, end, .. } = last;
     tracing::warn!(path = %segment.path.display(), offset = end, "truncated an incomplete write");
     let failed = |error| WalError::io(&segment.path, error);
+    let size = segment.file.size().map_err(failed)?;
     segment.file.set_size(*end).map_err(failed)?;
-    match segment.file.allocate(options.segment_bytes.max(*end)) {
+    // No more than it had: on a short disk it was not preallocated.
+    match segment.file.allocate(size) {
         Err(error) if !segment::is_disk_full(&error) => Err(failed(error)),
         _ => segment.file.sync_data().map_err(failed),
     }

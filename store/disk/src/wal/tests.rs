@@ -340,6 +340,17 @@ fn torn_tail_is_truncated_at_any_offset() {
     }
 }
 
+/// A member on a short disk needs the room that it has left to apply its log again.
+#[test]
+fn recovery_does_not_enlarge_a_segment_that_was_not_preallocated() {
+    let (image, last) = small_log();
+    let (path, mut content) = image.into_iter().next().unwrap();
+    content.truncate(last + 8);
+    let vfs = SimVfs::from_image(Image::from([(path.clone(), content)]));
+    assert_eq!(all(&open(&vfs).unwrap()), [entry(1, 0, "first")]);
+    assert_eq!(vfs.image()[&path].len(), last + 8);
+}
+
 #[test]
 fn a_flipped_bit_is_an_error_or_harmless_but_never_a_wrong_answer() {
     let (image, _) = small_log();
