@@ -127,6 +127,11 @@ impl Machine {
         self.mvcc.deletion_bytes()
     }
 
+    /// The stored size of a live key with its value.
+    pub fn record_bytes(&self, key: &[u8]) -> Option<u64> {
+        self.mvcc.record_bytes(key)
+    }
+
     /// Number of live keys.
     pub fn live_key_count(&self) -> usize {
         self.mvcc.live_key_count()

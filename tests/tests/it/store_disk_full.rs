@@ -84,9 +84,9 @@ async fn a_member_that_another_program_leaves_no_byte_stops_and_starts_again() {
     let acknowledged = [("k".to_owned(), response.header().expect("a header").revision())];
     let ballast = folder.path().join("disk/ballast");
     let mut other = std::fs::File::create(&ballast).expect("create a file");
-    // A full member still takes deletions, and each needs room in the log.
-    let absent = "x".repeat(1_000_000);
-    for _ in 0..200 {
+    // A small deletion never waits for room, although it needs some in the log.
+    let absent = "x".repeat(16_000);
+    for _ in 0..10_000 {
         // Each time, because the member frees what it can.
         std::io::copy(&mut std::io::repeat(0), &mut other).expect_err("fill the disk");
         let _ = client.delete(absent.clone(), None).await;

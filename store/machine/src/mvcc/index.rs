@@ -58,6 +58,11 @@ impl Index {
         self.tree.get(key)?.current()
     }
 
+    /// The size of a live key's record.
+    pub(crate) fn record_bytes(&self, key: &[u8]) -> Option<u64> {
+        self.tree.get(key)?.packed_at(i64::MAX).map(PackedRow::record_bytes)
+    }
+
     /// Like [`Index::current`], but caches the position for the following [`Index::record`].
     pub(crate) fn get_for_update(&mut self, key: &[u8]) -> Option<Current> {
         self.tree.get_for_update(key)?.current()

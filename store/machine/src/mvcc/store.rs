@@ -138,6 +138,10 @@ impl Mvcc {
         self.index.deletion_bytes()
     }
 
+    pub(crate) fn record_bytes(&self, key: &[u8]) -> Option<u64> {
+        self.index.record_bytes(key)
+    }
+
     /// How many keys exist now.
     pub(crate) fn live_key_count(&self) -> usize {
         self.index.count_at(KeyRange::of(b"\0", b"\0"), self.revision)

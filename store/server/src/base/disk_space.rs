@@ -1,22 +1,23 @@
 //! How much room this member's disk has left, and what follows from it. Only
-//! `maintenance/space.rs` measures and decides; whatever takes space asks here.
+//! `maintenance/space.rs` measures and decides; whatever takes space reserves it here first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use kijabi_common::clock::{self, Instant};
 use tokio::sync::{Notify, watch};
 
 use super::ids::{MemberId, Term};
+use super::ledger::{Allowance, Demand, Ledger, Purpose, Reservation, Settled};
 
-/// Free space is measured this many times in each segment of the log.
-const CHECKS_PER_SEGMENT: u64 = 32;
-/// A replicated byte goes into the log and into the state, and as much again stays free.
-const HEADROOM_PER_BYTE: u64 = 4;
-/// How long a disk counts as full after a snapshot did not fit. The attempt itself leaves no trace.
-const SNAPSHOT_RETRY: Duration = Duration::from_secs(30);
+/// Free space is measured this many times while as much as a segment of the log is reserved.
+const CHECKS_PER_SEGMENT: u64 = 16;
+/// How long a disk counts as full after a write did not fit, unless room appears. The attempt itself
+/// leaves no trace.
+const SHORTFALL_RETRY: Duration = Duration::from_secs(30);
+/// How long a writer waits for a measurement.
+const MEASUREMENT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Each level adds to the measures of those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,7 +47,18 @@ struct Status {
     awaiting_snapshot: BTreeMap<MemberId, Term>,
     /// On the leader, the followers that last said they were full.
     full_peers: BTreeSet<MemberId>,
-    full_until: Option<Instant>,
+    /// The largest demand that was lately refused, and until when it counts.
+    shortfall: Option<(Demand, Instant)>,
+    /// The last measurement left no room for an entry that even a full follower would take.
+    is_starved: bool,
+}
+
+impl Status {
+    fn is_paused(&self) -> bool {
+        let is_needed = self.refuses_writes || self.has_older_leader;
+        self.level == Level::Exhausted
+            || (self.level == Level::Full && (self.is_starved || !is_needed))
+    }
 }
 
 /// Clones share state.
@@ -56,31 +68,58 @@ pub(crate) struct DiskSpace(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     status: watch::Sender<Status>,
-    /// Bytes that were written since the last measurement, and how many call for the next.
-    written: AtomicU64,
+    ledger: Arc<Ledger>,
+    /// How many reserved bytes call for the next measurement.
     step: u64,
     measurement_due: Notify,
-    /// What was free beyond a flush of all entries in the log, at the last measurement.
-    headroom: watch::Sender<u64>,
+    measured: Notify,
 }
 
 impl DiskSpace {
     pub(crate) fn new(segment_bytes: u64) -> Self {
         Self(Arc::new(Inner {
             status: watch::Sender::default(),
-            written: 0.into(),
-            step: segment_bytes / CHECKS_PER_SEGMENT,
+            ledger: Arc::default(),
+            step: (segment_bytes / CHECKS_PER_SEGMENT).max(1),
             measurement_due: Notify::new(),
-            headroom: watch::Sender::default(),
+            measured: Notify::new(),
         }))
     }
 
-    /// Counts bytes of the log or of a received snapshot, so that no burst outruns the measurements.
-    pub(crate) fn wrote(&self, bytes: usize) {
-        if self.0.written.fetch_add(bytes as u64, Relaxed) + bytes as u64 >= self.0.step {
-            self.0.written.store(0, Relaxed);
+    /// Takes the bytes from what the last measurement has left.
+    pub(crate) fn try_reserve(&self, demand: Demand) -> Option<Reservation> {
+        let (reservation, before) = self.0.ledger.reserve(demand)?;
+        if before % self.0.step + demand.bytes >= self.0.step {
             self.0.measurement_due.notify_one();
         }
+        Some(reservation)
+    }
+
+    /// Takes the bytes, if need be after a new measurement. After `None` the caller may try again:
+    /// either other writes hold the room for the moment, or the disk now counts as full.
+    pub(crate) async fn reserve(&self, demand: Demand) -> Option<Reservation> {
+        if let Some(reservation) = self.try_reserve(demand) {
+            return Some(reservation);
+        }
+        let measured = self.0.measured.notified();
+        self.record_shortfall(demand);
+        let _ = tokio::time::timeout(MEASUREMENT_WAIT_MAX, measured).await;
+        self.try_reserve(demand)
+    }
+
+    fn record_shortfall(&self, demand: Demand) {
+        self.0.status.send_if_modified(|Status { shortfall, .. }| {
+            if shortfall.is_none_or(|(earlier, _)| earlier.bytes <= demand.bytes) {
+                *shortfall = Some((demand, clock::now() + SHORTFALL_RETRY));
+            }
+            false
+        });
+        self.0.measurement_due.notify_one();
+    }
+
+    /// Its size is not known, so only time ends this shortfall.
+    pub(crate) fn snapshot_did_not_fit(&self) {
+        self.record_shortfall(Demand { purpose: Purpose::Growth, bytes: u64::MAX });
     }
 
     pub(crate) async fn measurement_due(&self) {
@@ -91,45 +130,29 @@ impl DiskSpace {
         self.0.status.borrow().level
     }
 
+    /// Call it before anything is measured.
+    pub(crate) fn begin_measurement(&self) -> Settled {
+        self.0.ledger.settled()
+    }
+
     /// Publishes a measurement, and returns the level that holds now.
-    pub(crate) fn set_level(&self, measured: Level) -> Level {
+    pub(crate) fn publish(&self, began: Settled, measured: Level, allowance: Allowance) -> Level {
+        self.0.ledger.allow(began, allowance);
         self.0.status.send_if_modified(|status| {
-            let is_held = status.full_until.is_some_and(|until| clock::now() < until);
-            let level = if is_held { measured.max(Level::Full) } else { measured };
-            std::mem::replace(&mut status.level, level) != level
+            let before = (status.level, status.is_starved);
+            status.shortfall.take_if(|(it, until)| allowance.covers(*it) || clock::now() >= *until);
+            let unmet = status.shortfall.map(|(demand, _)| demand.purpose);
+            status.level = if unmet.is_some() { measured.max(Level::Full) } else { measured };
+            status.is_starved = unmet.is_some_and(|purpose| purpose != Purpose::Growth);
+            before != (status.level, status.is_starved)
         });
+        self.0.measured.notify_waiters();
         self.level()
     }
 
-    pub(crate) fn set_headroom(&self, bytes: u64) {
-        self.0.headroom.send_replace(bytes);
-    }
-
-    /// Tells for each message of one replication stream, by its size, whether to take it. The leader
-    /// has more in flight than a measurement could stop, so on a full disk a stream has a budget.
-    pub(crate) async fn admission(&self) -> impl FnMut(usize) -> bool + use<> {
-        let (space, mut headroom) = (self.clone(), self.0.headroom.subscribe());
-        if self.level() >= Level::Full {
-            // The first may have begun before the last stream's entries were written.
-            for _ in 0..2 {
-                self.0.measurement_due.notify_one();
-                let _ = headroom.changed().await;
-            }
-        }
-        let mut budget = Some(u64::MAX);
-        move |bytes| {
-            budget = if space.level() < Level::Full {
-                Some(u64::MAX)
-            } else {
-                let cost = HEADROOM_PER_BYTE * bytes as u64;
-                budget.and_then(|it| it.min(*headroom.borrow()).checked_sub(cost))
-            };
-            budget.is_some() && !space.is_paused()
-        }
-    }
-
-    pub(crate) fn snapshot_did_not_fit(&self) {
-        self.0.status.send_modify(|status| status.full_until = Some(clock::now() + SNAPSHOT_RETRY));
+    /// Resolves while [`DiskSpace::is_paused`].
+    pub(crate) async fn paused(&self) {
+        self.wait_for(Status::is_paused).await;
     }
 
     /// Resolves while the level is at least `level`.
@@ -191,11 +214,10 @@ impl DiskSpace {
     }
 
     /// Whether this member, as a follower, takes no entries and no snapshot. A full one does while
-    /// writes are refused, because deletions and compactions need it for their quorum.
+    /// writes are refused and the entries fit, because deletions and compactions need it for their
+    /// quorum.
     pub(crate) fn is_paused(&self) -> bool {
-        let status = self.0.status.borrow();
-        let is_needed = status.refuses_writes || status.has_older_leader;
-        status.level == Level::Exhausted || (status.level == Level::Full && !is_needed)
+        self.0.status.borrow().is_paused()
     }
 
     pub(crate) fn is_peer_full(&self, peer: MemberId) -> bool {
@@ -223,11 +245,25 @@ impl DiskSpace {
 mod tests {
     use super::*;
 
+    fn publish(space: &DiskSpace, level: Level, room: u64) -> Level {
+        let allowance = Allowance { growth: room, upkeep: room, quorum: room };
+        space.publish(space.begin_measurement(), level, allowance)
+    }
+
+    /// Asks for `bytes` while the next measurement finds `room`.
+    async fn is_granted(space: &DiskSpace, purpose: Purpose, bytes: u64, room: u64) -> bool {
+        let (reservation, _) = tokio::join!(space.reserve(Demand { purpose, bytes }), async {
+            space.measurement_due().await;
+            publish(space, Level::Ample, room)
+        });
+        reservation.is_some()
+    }
+
     #[test]
     fn a_full_follower_takes_entries_only_while_writes_are_refused() {
         let space = DiskSpace::new(1 << 20);
         let is_paused = |level, refuses| {
-            space.set_level(level);
+            publish(&space, level, 0);
             space.set_refuses_writes(refuses);
             space.is_paused()
         };
@@ -235,29 +271,34 @@ mod tests {
         assert!(is_paused(Level::Full, false) && is_paused(Level::Exhausted, true));
     }
 
-    #[tokio::test]
-    async fn a_stream_to_a_full_follower_has_the_budget_of_a_fresh_measurement() {
+    #[tokio::test(start_paused = true)]
+    async fn the_disk_is_full_if_a_write_cannot_fit_but_not_if_others_hold_the_room() {
         let space = DiskSpace::new(1 << 20);
-        let mut admits = space.admission().await;
-        assert!(admits(1_000));
-        space.set_headroom(100);
-        space.set_level(Level::Full);
-        space.set_refuses_writes(true);
-        assert_eq!([10, 10, 10].map(admits), [true, true, false]);
+        publish(&space, Level::Ample, 100);
+        let held = space.try_reserve(Demand { purpose: Purpose::Growth, bytes: 60 }).unwrap();
+        assert!(!is_granted(&space, Purpose::Growth, 60, 100).await);
+        assert_eq!(space.level(), Level::Ample);
+        drop(held);
+        assert!(is_granted(&space, Purpose::Growth, 60, 100).await);
+        assert!(!is_granted(&space, Purpose::Growth, 60, 59).await);
+        assert_eq!(space.level(), Level::Full);
+        assert_eq!(publish(&space, Level::Ample, 60), Level::Ample);
+    }
 
-        let (admits, ()) = tokio::join!(space.admission(), async {
-            for headroom in [100, 60] {
-                space.measurement_due().await;
-                space.set_headroom(headroom);
-            }
-        });
-        assert_eq!([10, 10].map(admits), [true, false]);
+    #[tokio::test(start_paused = true)]
+    async fn a_follower_that_is_needed_pauses_while_the_next_entry_cannot_fit() {
+        let space = DiskSpace::new(1 << 20);
+        space.set_refuses_writes(true);
+        assert!(!is_granted(&space, Purpose::Growth, 60, 59).await && !space.is_paused());
+        assert!(!is_granted(&space, Purpose::Quorum, 60, 59).await && space.is_paused());
+        publish(&space, Level::Full, 60);
+        assert!(!space.is_paused());
     }
 
     #[test]
     fn under_an_older_leader_a_full_follower_neither_pauses_nor_refuses_writes() {
         let space = DiskSpace::new(1 << 20);
-        space.set_level(Level::Full);
+        publish(&space, Level::Full, 0);
         space.follow(None);
         assert!(!space.is_paused() && !space.refuses_writes());
         space.follow(Some(false));
@@ -268,8 +309,8 @@ mod tests {
     async fn a_snapshot_that_did_not_fit_is_not_tried_again_at_once() {
         let space = DiskSpace::new(1 << 20);
         space.snapshot_did_not_fit();
-        assert_eq!(space.set_level(Level::Ample), Level::Full);
-        tokio::time::sleep(SNAPSHOT_RETRY).await;
-        assert_eq!(space.set_level(Level::Ample), Level::Ample);
+        assert_eq!(publish(&space, Level::Ample, 1 << 40), Level::Full);
+        tokio::time::sleep(SHORTFALL_RETRY).await;
+        assert_eq!(publish(&space, Level::Ample, 1 << 40), Level::Ample);
     }
 }

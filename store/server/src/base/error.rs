@@ -64,6 +64,9 @@ pub(crate) enum Error {
     /// The leadership transfer timed out.
     #[error("request timed out, leader transfer took too long")]
     TransferTimeout,
+    /// This member's disk is full, and others can take the request. It had no effect.
+    #[error("this member's disk is full")]
+    Paused,
     /// The member is stopping or has stopped.
     #[error("server stopped")]
     Stopped,

@@ -7,6 +7,7 @@ pub(crate) mod framing;
 pub(crate) mod history_id;
 pub(crate) mod identity;
 pub(crate) mod ids;
+pub(crate) mod ledger;
 pub(crate) mod limits;
 pub(crate) mod machine_lock;
 pub(crate) mod raft_status;

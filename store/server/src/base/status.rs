@@ -208,14 +208,21 @@ impl From<&Error> for EtcdError {
             Error::ConnectionLost => Self::TimeoutDueToConnectionLost,
             Error::BadLeaderTransferee => Self::BadLeaderTransferee,
             Error::TransferTimeout => Self::TimeoutLeaderTransfer,
-            Error::Stopped => Self::Stopped,
+            Error::Paused | Error::Stopped => Self::Stopped,
         }
     }
 }
 
+/// clientv3 repeats a write on another endpoint only after this text, which says that it had no
+/// effect.
+pub(crate) const TRY_ANOTHER: &str = "there is no connection available";
+
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
-        EtcdError::from(&error).into()
+        match error {
+            Error::Paused => Self::unavailable(TRY_ANOTHER),
+            error => EtcdError::from(&error).into(),
+        }
     }
 }
 
@@ -257,7 +264,7 @@ mod tests {
     #[test]
     fn transient_errors_are_unavailable() {
         let lost = [Error::LeaderChanged, Error::LeaderFailed, Error::ConnectionLost];
-        for error in lost.into_iter().chain([Error::Timeout, Error::Stopped]) {
+        for error in lost.into_iter().chain([Error::Timeout, Error::Paused, Error::Stopped]) {
             assert_eq!(Status::from(error).code(), Code::Unavailable);
         }
     }

@@ -1,5 +1,5 @@
-//! The owner of disk space: measures it, sets the [`Level`], frees what it can, and on the leader
-//! decides whether the cluster takes writes.
+//! The owner of disk space: measures it, sets the [`Level`] and what writers may reserve, frees what
+//! it can, and on the leader decides whether the cluster takes writes.
 //!
 //! The file system is the only judge, so other programs count too. RocksDB's flushes and
 //! compactions cannot be postponed, and their space is set aside first. So is that of deleting every
@@ -16,8 +16,10 @@ use kijabi_disk::wal::Wal;
 
 use crate::base::disk_space::Level;
 use crate::base::ids::{MemberId, Term};
+use crate::base::ledger::Allowance;
 use crate::base::limits::LOG_FREE_SEGMENTS_MIN;
 use crate::replication::consensus::{Applier, MembershipView};
+use crate::replication::cost::STATE_COPIES;
 use crate::replication::transfer;
 use crate::store::files::MemberFiles;
 use crate::store::{Store, quota};
@@ -33,7 +35,12 @@ const TRANSFER_COOLDOWN_TIMEOUTS: u32 = 5;
 
 /// Runs until the member stops.
 pub(crate) async fn run(store: Store, wal: Wal, applier: Applier) {
-    tokio::join!(measure(&store, &wal, &applier), reclaim(&store, &applier), admit_writes(&store));
+    tokio::join!(
+        measure(&store, &wal, &applier),
+        reclaim(&store, &applier),
+        admit_writes(&store),
+        let_clients_go(&store)
+    );
 }
 
 /// The free bytes of the two directories, which may share a file system, and what RocksDB needs.
@@ -66,6 +73,22 @@ impl Room {
         self.log.min(self.state.saturating_sub(work))
     }
 
+    /// What writers may take beyond the room for the `unapplied` bytes of the log. Puts may go on
+    /// below [`Level::Full`], so that they reach it, and a leader has time to hand over.
+    fn allowance(self, segment: u64, unapplied: u64, preallocates: bool) -> Allowance {
+        let rows = self.flush + STATE_COPIES * unapplied;
+        let next_segment = if preallocates { segment } else { 0 };
+        let after = |work| self.after(rows + work).saturating_sub(next_segment);
+        let quorum = after(0).saturating_sub(segment / 16);
+        let upkeep = match after(self.jobs) {
+            // Another program has taken the room of the compactions, so waiting would not keep it.
+            0 => quorum,
+            room => room.saturating_sub(segment / 16),
+        };
+        let growth = after(self.jobs + self.deletions).saturating_sub(segment / 4);
+        Allowance { growth, upkeep, quorum }
+    }
+
     /// A level ends only with half as much room again as it begins with.
     fn level(self, segment: u64, before: Level) -> Level {
         let spare = self.after(self.flush + self.jobs + self.deletions);
@@ -85,15 +108,19 @@ impl Room {
 
 async fn measure(store: &Store, wal: &Wal, applier: &Applier) {
     let space = store.space();
+    let segment = store.config().wal_file_bytes;
     loop {
+        // In the order in which a write passes them, so that it may count twice but is never missed.
+        let began = space.begin_measurement();
         let unapplied = wal.bytes_after(store.applied_index());
         if let Some(room) = Room::measure(store, applier).await {
-            space.set_headroom(room.after(room.flush + unapplied));
             let before = space.level();
-            let measured = room.level(store.config().wal_file_bytes, before);
+            let measured = room.level(segment, before);
+            let preallocates = measured == Level::Ample;
             // First, because the new level makes the log start a segment.
-            wal.set_preallocates(measured == Level::Ample);
-            let level = space.set_level(measured);
+            wal.set_preallocates(preallocates);
+            let level =
+                space.publish(began, measured, room.allowance(segment, unapplied, preallocates));
             report(before, level, room.log.min(room.state));
             if level >= Level::Scarce {
                 end_views(store).await;
@@ -128,6 +155,24 @@ async fn end_views(store: &Store) {
             tasks::blocking(move || machine.views().end_outdated(VIEW_GRACE)).await
     {
         tracing::warn!(views, "ended slow reads, backups or transfers that kept compacted data");
+    }
+}
+
+/// Ends the streams of a paused member, which would get no more events. A shorter pause than an
+/// election timeout is ridden out: a follower also pauses until its leader has heard that it is full.
+async fn let_clients_go(store: &Store) {
+    loop {
+        store.space().paused().await;
+        let since = clock::now();
+        loop {
+            tokio::time::sleep(store.config().heartbeat_interval).await;
+            let is_paused = store.is_paused();
+            let has_lasted = since.elapsed() >= store.config().election_timeout;
+            store.set_streams_paused(is_paused && has_lasted);
+            if !is_paused {
+                break;
+            }
+        }
     }
 }
 
@@ -276,6 +321,19 @@ mod tests {
         assert_eq!(rising, [Exhausted, Full, Scarce, Short, Ample]);
         // RocksDB needs nothing of a disk that has only the log.
         assert_eq!([40, 31].map(|log| level(log, u64::MAX, Ample)), [Scarce, Full]);
+    }
+
+    #[test]
+    fn writers_leave_room_for_rocksdb_and_for_what_the_log_holds() {
+        let allowed = |free, unapplied, preallocates| {
+            let room = Room { log: free, state: free, flush: 16, jobs: 40, deletions: 24 };
+            let it = room.allowance(64, unapplied, preallocates);
+            [it.growth, it.upkeep, it.quorum]
+        };
+        assert_eq!(allowed(400, 0, true), [240, 276, 316]);
+        assert_eq!(allowed(200, 10, false), [84, 120, 160]);
+        assert_eq!(allowed(60, 0, false), [0, 0, 40]);
+        assert_eq!(allowed(50, 0, false), [0, 30, 30], "the compactions have lost their room");
     }
 
     #[test]

@@ -272,6 +272,8 @@ fn proposer_and_barrier(
         pending: opened.hooks.pending_proposals().clone(),
         raft_status: raft_status.subscribe(),
         request_timeout,
+        space: opened.network.space.clone(),
+        applier: opened.applier.clone(),
         metrics: Arc::clone(&opened.metrics),
     };
     let barrier = ReadBarrier {

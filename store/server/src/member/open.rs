@@ -93,8 +93,7 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<OpenedMem
     ));
     let activity = PeerActivity::new(Arc::clone(&metrics));
     let task_group = BackgroundGroup::start("raft");
-    let space = DiskSpace::new(config.wal_file_bytes);
-    let (floor, checked) = check_files(&config, &files, &metrics, space.clone())?;
+    let (floor, checked) = check_files(&config, &files, &metrics)?;
     let (settings, started) = (Settings::default(), clock::now());
     let (home, state, machine) = open_state(&files, settings)?;
     let wal = files.open_wal(checked)?;
@@ -124,7 +123,7 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<OpenedMem
         peers.clone(),
         Arc::clone(&metrics),
         log.clone(),
-        space,
+        DiskSpace::new(config.wal_file_bytes),
         config.election_timeout,
     );
     if let Some(floor) = floor {
@@ -166,7 +165,6 @@ fn check_files(
     config: &Config,
     files: &MemberFiles,
     metrics: &Arc<Metrics>,
-    space: DiskSpace,
 ) -> Result<(Option<HardStateFloor>, CheckedFiles), FilesError> {
     if config.force_new_cluster {
         files.check_not_repairing()?;
@@ -178,10 +176,7 @@ fn check_files(
     metrics.health.repairing.set(floor.is_some().into());
     metrics.health.damaged_copies.set(files.damaged_copies()?.len() as i64);
     let (metrics, segment_bytes) = (Arc::clone(metrics), config.wal_file_bytes);
-    let on_sync = Arc::new(move |bytes, took| {
-        metrics.synced(bytes, took);
-        space.wrote(bytes);
-    });
+    let on_sync = Arc::new(move |bytes, took| metrics.synced(bytes, took));
     let options = WalOptions { segment_bytes, on_sync, ..WalOptions::default() };
     let checked = files.check(options.clone())?;
     match files.check_wal_tail(&checked) {

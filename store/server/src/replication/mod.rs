@@ -2,6 +2,7 @@
 
 pub(crate) mod apply_hooks;
 pub(crate) mod consensus;
+pub(crate) mod cost;
 pub(crate) mod failure_detector;
 pub(crate) mod force_new_cluster;
 pub(crate) mod log_tail;

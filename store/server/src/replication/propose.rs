@@ -2,14 +2,16 @@
 //!
 //! Results come from the local apply loop, so a client can read its write on this member at once. A
 //! batch is retried only when no log can contain it: it was rejected, or is
-//! [`ProposalResult::Dropped`].
+//! [`ProposalResult::Dropped`]. The leader rejects a batch for which it cannot reserve disk space.
+
+mod in_term;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kijabi_common::{clock, rng};
-use kijabi_machine::{Caller, Outcome};
+use kijabi_machine::{Caller, Error as MachineError, Outcome, quota_cost};
 use kijabi_proto::command::command::Request;
 use kijabi_proto::command::{Batch, Command};
 use kijabi_store_base::holds;
@@ -22,12 +24,15 @@ use openraft::vote::leader_id_std::CommittedLeaderId;
 use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
+use crate::base::disk_space::DiskSpace;
 use crate::base::error::Error;
 use crate::base::ids::{LogIndex, MemberId, Term};
+use crate::base::ledger::Reservation;
 use crate::base::limits::UNRESOLVED_BATCHES_MAX;
 use crate::base::raft_status::RaftStatus;
 use crate::base::task_group::Spawner;
-use crate::replication::consensus::{Payload, Raft, TypeConfig};
+use crate::replication::consensus::{Applier, Payload, Raft, TypeConfig};
+use crate::replication::cost::Cost;
 use crate::replication::peer::forward::ForwardFailure;
 use crate::replication::pending_proposals::{PendingProposals, ProposalResult};
 use crate::replication::router::Router;
@@ -65,6 +70,8 @@ pub(crate) struct Proposer {
     pub(crate) raft_status: watch::Receiver<RaftStatus>,
     /// The request timeout, which covers all retries of a batch.
     pub(crate) request_timeout: Duration,
+    pub(crate) space: DiskSpace,
+    pub(crate) applier: Applier,
     pub(crate) metrics: Arc<Metrics>,
 }
 
@@ -102,12 +109,11 @@ pub(crate) async fn run(
         let batch = std::mem::replace(&mut drained, rest);
         proposer.metrics.proposals_pending.set(queue.len() as i64 + drained.len() as i64);
         batch_id = batch_id.wrapping_add(1);
-        let (batch, waiters) = encode(batch, proposer.member_id, batch_id);
+        let (batch, waiters) = to_batch(batch, proposer.member_id, batch_id);
         let proposer = proposer.clone();
         task_group.spawn(async move {
-            let result = proposer.propose_batch(batch_id, batch, slot).await;
+            proposer.resolve(batch, waiters, slot).await;
             drop(unresolved_permit);
-            proposer.respond(waiters, result);
         });
     }
 }
@@ -142,7 +148,7 @@ fn batch_len(proposals: &[Proposal]) -> usize {
     over.map_or(proposals.len(), |over| over.max(1))
 }
 
-fn encode(proposals: Vec<Proposal>, origin: MemberId, id: u64) -> (Bytes, Vec<Waiter>) {
+fn to_batch(proposals: Vec<Proposal>, origin: MemberId, id: u64) -> (Batch, Vec<Waiter>) {
     let time_ms = clock::wall_ms();
     let mut commands = Vec::with_capacity(proposals.len());
     let mut waiters: Vec<Waiter> = Vec::with_capacity(proposals.len());
@@ -153,12 +159,23 @@ fn encode(proposals: Vec<Proposal>, origin: MemberId, id: u64) -> (Bytes, Vec<Wa
         commands.push(caller.mark(command));
         waiters.push(waiter);
     }
-    (Batch { commands, origin: origin.0, id }.encode_to_vec().into(), waiters)
+    (Batch { commands, origin: origin.0, id }, waiters)
+}
+
+fn encode(batch: Batch) -> (Bytes, Cost) {
+    let encoded = batch.encode_to_vec();
+    let cost = Cost::of_batch(&batch, encoded.len());
+    (encoded.into(), cost)
 }
 
 /// Appends a batch to the local log, if this member is the leader in `term`, and waits until it is
-/// applied or truncated.
-pub(crate) async fn submit_local(raft: &Raft, term: Term, batch: Payload) -> SubmitResult {
+/// applied or truncated. Its disk space stays reserved for that long.
+pub(crate) async fn submit_local(
+    raft: &Raft,
+    term: Term,
+    batch: Payload,
+    _space: Reservation,
+) -> SubmitResult {
     let (responder, response) = ProgressResponder::<TypeConfig, _>::complete_only();
     let leader = CommittedLeaderId::new(term);
     let write = raft.write(batch).with_leader(leader).responder(responder);
@@ -179,19 +196,46 @@ pub(crate) async fn submit_local(raft: &Raft, term: Term, batch: Payload) -> Sub
 // === impl Proposer ===
 
 impl Proposer {
+    /// Proposes a batch, and answers its waiters. If writes come to be refused before it is appended,
+    /// only the commands that add data fail.
+    async fn resolve(&self, batch: Batch, waiters: Vec<Waiter>, slot: OwnedSemaphorePermit) {
+        let id = batch.id;
+        let (encoded, cost) = encode(batch);
+        let result = self.propose_batch(id, &encoded, &cost, Some(slot)).await;
+        if matches!(result, Err(Error::Machine(MachineError::NoSpace)))
+            && let Ok(batch) = Batch::decode(encoded)
+        {
+            return Box::pin(self.resolve_without_growth(batch, waiters)).await;
+        }
+        self.respond(waiters, result);
+    }
+
+    async fn resolve_without_growth(&self, batch: Batch, waiters: Vec<Waiter>) {
+        let grows = |command: &Command| command.request.as_ref().map_or(0, quota_cost) > 0;
+        let (refused, kept): (Vec<_>, Vec<_>) =
+            batch.commands.into_iter().zip(waiters).partition(|(command, _)| grows(command));
+        let refused = refused.into_iter().map(|(_, waiter)| waiter).collect();
+        self.respond(refused, Err(MachineError::NoSpace.into()));
+        let (commands, waiters): (Vec<_>, Vec<_>) = kept.into_iter().unzip();
+        if !commands.is_empty() {
+            let (encoded, cost) = encode(Batch { commands, origin: batch.origin, id: batch.id });
+            self.respond(waiters, self.propose_batch(batch.id, &encoded, &cost, None).await);
+        }
+    }
+
     /// Submits a batch to the leader, retrying when that is safe, and returns its outcomes.
     // Differs from etcd: a batch that is known to be lost is proposed again.
     async fn propose_batch(
         &self,
         id: u64,
-        batch: Bytes,
-        slot: OwnedSemaphorePermit,
+        batch: &Bytes,
+        cost: &Cost,
+        mut slot: Option<OwnedSemaphorePermit>,
     ) -> BatchResult {
         let deadline = clock::now() + self.request_timeout;
-        let mut slot = Some(slot);
         let attempts = async {
             loop {
-                let target = self.wait_for_leader().await?;
+                let target = self.next_target(cost).await?;
                 let mut result_rx = self.pending.register(id, target.term);
                 let submitted = tokio::select! {
                     biased;
@@ -202,7 +246,7 @@ impl Proposer {
                             continue;
                         }
                     },
-                    submitted = self.submit(target, batch.clone()) => submitted,
+                    submitted = self.submit(target, batch.clone(), cost) => submitted,
                 };
                 if submitted == SubmitResult::Rejected {
                     self.pending.unregister(id);
@@ -231,6 +275,26 @@ impl Proposer {
         let _ = tokio::time::timeout(RETRY_INTERVAL, raft_status.wait_for(has_new_leader)).await;
     }
 
+    /// The leader for the next attempt, unless a full disk rules the batch out. No log has it yet.
+    async fn next_target(&self, cost: &Cost) -> Result<RaftStatus, Error> {
+        if !cost.grows {
+            return self.wait_for_leader().await;
+        }
+        let target = tokio::select! {
+            biased;
+            target = self.wait_for_leader() => target?,
+            () = self.space.paused() => return Err(Error::Paused),
+        };
+        if self.space.refuses_writes() {
+            return Err(MachineError::NoSpace.into());
+        }
+        // A paused follower would never learn the outcome.
+        if target.leader != Some(self.member_id) && self.space.is_paused() {
+            return Err(Error::Paused);
+        }
+        Ok(target)
+    }
+
     async fn wait_for_leader(&self) -> Result<RaftStatus, Error> {
         let mut raft_status = self.raft_status.clone();
         let current = raft_status.wait_for(|raft_status| raft_status.leader.is_some()).await;
@@ -256,9 +320,13 @@ impl Proposer {
 
     /// Appends a batch locally or forwards it. A remote leader reports only rejections; success
     /// shows in the local apply loop.
-    async fn submit(&self, target: RaftStatus, batch: Bytes) -> SubmitResult {
+    async fn submit(&self, target: RaftStatus, batch: Bytes, cost: &Cost) -> SubmitResult {
         if target.leader == Some(self.member_id) {
-            return submit_local(self.router.raft(), target.term, Payload(batch)).await;
+            let demand = cost.demand(&self.applier).await;
+            let Some(space) = self.space.reserve(demand).await else {
+                return SubmitResult::Rejected;
+            };
+            return submit_local(self.router.raft(), target.term, Payload(batch), space).await;
         }
         let Some(link) = target.leader.and_then(|it| self.router.link(it)) else {
             return SubmitResult::Rejected;
@@ -295,38 +363,6 @@ impl Proposer {
                 }
             }
         }
-    }
-
-    /// Proposes one command in `term` or not at all. For commands that are valid only while this
-    /// member is the leader of that term.
-    pub(crate) async fn propose_in_term(
-        &self,
-        term: Term,
-        command: Command,
-    ) -> Result<Outcome, Error> {
-        let encode = |origin, id| Batch { commands: vec![command], origin, id }.encode_to_vec();
-        self.propose_encoded(term, encode).await
-    }
-
-    /// The same for the entry that `encode` makes of the batch's origin and id.
-    pub(crate) async fn propose_encoded(
-        &self,
-        term: Term,
-        encode: impl FnOnce(u64, u64) -> Vec<u8>,
-    ) -> Result<Outcome, Error> {
-        let id = rng::positive_i64().cast_unsigned();
-        let payload = Payload(encode(self.member_id.0, id).into());
-        let result_rx = self.pending.register(id, term);
-        let proposing = async {
-            if submit_local(self.router.raft(), term, payload).await == SubmitResult::Rejected {
-                return Err(Error::NotLeader);
-            }
-            to_batch_result(result_rx.await).unwrap_or(Err(Error::LeaderChanged))
-        };
-        let result = tokio::time::timeout(self.request_timeout, proposing).await;
-        self.pending.unregister(id);
-        let outcome = result.unwrap_or(Err(Error::Timeout))?.pop();
-        outcome.ok_or(Error::Stopped)?.map_err(Error::of_command)
     }
 }
 

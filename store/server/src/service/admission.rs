@@ -6,17 +6,13 @@ use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use crate::base::role::Need;
-use crate::base::status::EtcdError;
+use crate::base::status::{EtcdError, TRY_ANOTHER};
 use crate::store::Store;
 
 /// The metadata key and value of clientv3's `WithRequireLeader`.
 const REQUIRE_LEADER: (&str, &str) = ("hasleader", "true");
 /// The metadata key of the client's API version.
 const CLIENT_API_VERSION: &str = "client-api-version";
-
-/// clientv3 repeats a write on another endpoint only after this text, which says that it had no
-/// effect.
-pub(super) const TRY_ANOTHER: &str = "there is no connection available";
 
 /// Whether a learner may serve the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +23,7 @@ pub(crate) enum Learner {
 
 /// Sends the clients of a follower whose disk is full to another member.
 pub(super) fn check_not_paused(store: &Store) -> Result<(), Status> {
-    if store.space().is_paused() && !store.is_leader() {
+    if store.is_paused() {
         return Err(Status::unavailable(TRY_ANOTHER));
     }
     Ok(())

@@ -17,6 +17,7 @@ use super::admission::{Learner, admit, admit_with};
 use super::snapshot::{self, Blobs};
 use super::{fill_header, unexpected_outcome};
 use crate::backup::{UNCONFIRMED, UNCONFIRMED_WARNING};
+use crate::base::disk_space::Level;
 use crate::base::error::Error;
 use crate::base::ids::MemberId;
 use crate::base::role::Need;
@@ -35,6 +36,9 @@ use crate::telemetry::logging::lines;
 
 /// The version of the storage format that etcd 3.6 reports.
 pub(crate) const STORAGE_VERSION: &str = "3.6.0";
+/// Why a full follower gives no backup.
+const OUTDATED: &str = "this member's disk is full, and its data may be out of date: back up \
+                        another member, or stop this one and use `kijabi export`";
 
 #[derive(Clone)]
 pub(crate) struct MaintenanceService {
@@ -212,6 +216,10 @@ impl Maintenance for MaintenanceService {
         credentials::caller(&self.store, &request, Rpc::Snapshot).await?;
         let metrics = Arc::clone(self.store.metrics());
         let is_current = self.store.try_read_barrier().await.is_some();
+        // It may have taken no entries for any length of time, while the others went on.
+        if !is_current && self.store.space().level() >= Level::Full && !self.store.is_leader() {
+            return Err(Status::unavailable(OUTDATED));
+        }
         let mut response = Response::new(snapshot::stream(&self.applier, metrics).await?);
         if !is_current {
             tracing::warn!("{UNCONFIRMED_WARNING}");

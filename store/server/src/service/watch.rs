@@ -17,11 +17,12 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Connection;
-use super::admission::{Learner, TRY_ANOTHER, admit_with, requires_leader};
+use super::admission::{Learner, admit_with, requires_leader};
 use super::meter::Meter;
 use super::range::BodyOverride;
 use crate::base::limits::WATCH_LINGER_MAX;
 use crate::base::role::Need;
+use crate::base::status::TRY_ANOTHER;
 use crate::hub::Hub;
 use crate::service::decode_error::translate_status;
 use crate::store::Store;
@@ -60,7 +61,7 @@ impl WatchService {
             leader_grace: requires_leader(metadata).then_some(3 * config.election_timeout),
             raft_status: self.store.watch_raft_status(),
             shutdown: if is_of_standby(metadata) {
-                self.store.integrity().serving()
+                self.store.standby_streams()
             } else {
                 self.store.streams()
             },

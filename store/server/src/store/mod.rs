@@ -8,6 +8,7 @@ pub(crate) mod credentials;
 pub(crate) mod files;
 pub(crate) mod hash;
 pub(crate) mod quota;
+mod streams;
 mod view;
 
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use kijabi_store_base::limits::APPLY_GAP_MAX;
 use prost::Message as _;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
+use self::streams::Streams;
 pub(crate) use self::view::View;
 use crate::base::disk_space::{DiskSpace, Level};
 use crate::base::error::Error;
@@ -68,7 +70,7 @@ struct Inner {
     shutdown: Shutdown,
     integrity: Integrity,
     is_suspended: watch::Sender<bool>,
-    streams: parking_lot::Mutex<Shutdown>,
+    streams: parking_lot::Mutex<Streams>,
     compaction_hashes: Arc<CompactionHashes>,
 }
 
@@ -122,7 +124,7 @@ impl Store {
             metrics,
             auth,
             shutdown,
-            streams: integrity.serving().child().into(),
+            streams: Streams::new(integrity.serving()).into(),
             integrity,
             is_suspended: watch::Sender::new(false),
             compaction_hashes: Arc::default(),
@@ -286,18 +288,27 @@ impl Store {
     }
 
     /// Triggered when clients that wait here should turn to another member: when this one stops
-    /// serving, or the store is fenced.
+    /// serving or is paused, or the store is fenced.
     pub(crate) fn streams(&self) -> Shutdown {
-        self.0.streams.lock().clone()
+        self.0.streams.lock().ordinary.clone()
     }
 
-    pub(crate) fn set_streams_ended(&self, is_ended: bool) {
-        let mut streams = self.0.streams.lock();
-        if is_ended {
-            streams.trigger();
-        } else if streams.is_triggered() {
-            *streams = self.integrity().serving().child();
-        }
+    /// The same for a standby that copies this store, which outlasts a fence.
+    pub(crate) fn standby_streams(&self) -> Shutdown {
+        self.0.streams.lock().all.clone()
+    }
+
+    pub(crate) fn set_streams_ended(&self, is_fenced: bool) {
+        self.0.streams.lock().set_fenced(is_fenced);
+    }
+
+    pub(crate) fn set_streams_paused(&self, is_paused: bool) {
+        self.0.streams.lock().set_paused(is_paused);
+    }
+
+    /// Whether this member falls behind because its disk is full.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.space().is_paused() && !self.is_leader()
     }
 
     /// Renews leases on the leader, and returns their TTLs. Concurrent callers share one log entry.

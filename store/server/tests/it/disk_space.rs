@@ -6,13 +6,16 @@ use std::process::Command;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use etcd_client::{Client, DeleteOptions, GetOptions};
+use etcd_client::{Client, DeleteOptions, GetOptions, LockOptions, PutOptions, Txn, TxnOp};
+use futures::future::join_all;
+use kijabi_common::tasks;
+use kijabi_disk::space;
 use kijabi_disk::state::State;
 use kijabi_machine::state::{StateBatch, Table};
 
 use crate::damage::random_bytes;
 use crate::rejoin::metric;
-use crate::support::{Cluster, eventually};
+use crate::support::{Cluster, TIMEOUT, eventually};
 
 const VALUE_BYTES: usize = 100_000;
 const NO_SPACE: &str = "database space exceeded";
@@ -77,6 +80,11 @@ async fn delete_and_compact(cluster: &Cluster) {
     .await;
 }
 
+async fn make_leader(cluster: &Cluster, member: usize) {
+    let id = cluster.client(member).await.status().await.unwrap().header().unwrap().member_id();
+    cluster.client(cluster.leader().await).await.move_leader(id).await.unwrap();
+}
+
 async fn reports_no_space(cluster: &Cluster, member: usize) -> bool {
     let status = cluster.client(member).await.status().await.unwrap();
     status.errors().iter().any(|error| error.contains("NOSPACE"))
@@ -136,10 +144,7 @@ async fn the_member_with_the_smallest_of_three_short_disks_is_freed_by_deletions
 async fn one_full_member_leaves_the_writes_to_the_others_and_catches_up() {
     let disks = [Disk::new()];
     let mut cluster = start(3, &disks).await;
-    let id = cluster.client(0).await.status().await.unwrap().header().unwrap().member_id();
-    cluster.client(cluster.leader().await).await.move_leader(id).await.unwrap();
-    let lease = cluster.client(0).await.lease_grant(600, None).await.unwrap().id();
-    let (mut keeper, mut renewals) = cluster.client(0).await.lease_keep_alive(lease).await.unwrap();
+    make_leader(&cluster, 0).await;
     // More than its disk holds.
     for number in 0..300 {
         eventually("a put", || async {
@@ -152,10 +157,6 @@ async fn one_full_member_leaves_the_writes_to_the_others_and_catches_up() {
     let mut full = cluster.client(0).await;
     full.get("k0", Some(GetOptions::new().with_serializable())).await.unwrap();
     let refusal = put(&mut full, 0).await.unwrap_err();
-    assert!(refusal.contains("there is no connection available"), "{refusal}");
-
-    keeper.keep_alive().await.unwrap();
-    let refusal = renewals.message().await.unwrap_err().to_string();
     assert!(refusal.contains("there is no connection available"), "{refusal}");
 
     // Now the quorum needs it.
@@ -217,6 +218,127 @@ async fn short_disks_keep_the_log_for_a_member_that_restarts() {
     eventually("it catches up", || async { count(&cluster, follower).await == Some(95) }).await;
     let snapshots = metric(cluster.member(follower), "etcd_network_snapshot_receive_success").await;
     assert_eq!(snapshots, 0);
+    cluster.shutdown().await;
+}
+
+/// Sends more at once than a disk holds, through all members. Returns the errors.
+async fn burst(cluster: &Cluster) -> Vec<String> {
+    let clients = join_all(cluster.running().into_iter().map(|it| cluster.client(it))).await;
+    let value = random_bytes(VALUE_BYTES);
+    let puts = clients.iter().cloned().cycle().zip(0..500);
+    let results = join_all(puts.map(async |(mut client, number)| {
+        client.put(format!("k{number}"), value.clone(), None).await.map_err(|it| it.to_string())
+    }));
+    results.await.into_iter().filter_map(Result::err).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn a_burst_of_puts_gets_nospace_and_the_member_starts_again() {
+    let disks = [Disk::new()];
+    let mut cluster = start(1, &disks).await;
+    let errors = burst(&cluster).await;
+    assert!(errors.iter().all(|error| error.contains(NO_SPACE)), "{errors:?}");
+    assert!((300..480).contains(&errors.len()), "{} were refused", errors.len());
+    cluster.restart_all().await;
+    assert_eq!(count(&cluster, 0).await, Some(500 - errors.len()));
+    delete_and_compact(&cluster).await;
+    eventually("a put", || async { put(&mut cluster.client(0).await, 0).await.is_ok() }).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn the_only_short_member_survives_a_burst_as_leader_and_as_follower() {
+    for leader in [0, 1] {
+        let disks = [Disk::new()];
+        let cluster = start(3, &disks).await;
+        make_leader(&cluster, leader).await;
+        let acknowledged = 500 - burst(&cluster).await.len();
+        eventually("a full disk", || reports_no_space(&cluster, 0)).await;
+        eventually("a put", || async { put(&mut cluster.client(1).await, 0).await.is_ok() }).await;
+        resize(&disks, 400);
+        eventually("it catches up", || async { count(&cluster, 0).await >= Some(acknowledged) })
+            .await;
+        cluster.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn a_small_transaction_that_writes_large_values_again_gets_nospace() {
+    let disks = [Disk::new()];
+    let cluster = start(1, &disks).await;
+    let mut client = cluster.client(0).await;
+    for number in 0..60 {
+        put(&mut client, number).await.unwrap();
+    }
+    let keep = Some(PutOptions::new().with_ignore_value());
+    let again = (0..60).map(|number| TxnOp::put(format!("k{number}"), "", keep.clone()));
+    let txn = Txn::new().and_then(again.collect::<Vec<_>>());
+    let attempts = (0..8).map(async |_| client.clone().txn(txn.clone()).await);
+    let errors: Vec<_> = join_all(attempts).await.into_iter().filter_map(Result::err).collect();
+    assert!(errors.len() >= 7, "{errors:?}");
+    assert!(errors.iter().all(|error| error.to_string().contains(NO_SPACE)), "{errors:?}");
+    delete_and_compact(&cluster).await;
+    eventually("a put", || async { put(&mut cluster.client(0).await, 0).await.is_ok() }).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn a_paused_member_ends_its_streams_and_gives_no_backup() {
+    let disks = [Disk::new()];
+    let cluster = start(3, &disks).await;
+    make_leader(&cluster, 1).await;
+    let mut client = cluster.client(0).await;
+    let lease = client.lease_grant(600, None).await.unwrap().id();
+    let (_keeper, mut renewals) = client.lease_keep_alive(lease).await.unwrap();
+    let mut watch = client.watch("idle", None).await.unwrap();
+    let mut observer = client.observe("election").await.unwrap();
+    client.lock("lock", None).await.unwrap();
+    let mut waiter = client.clone();
+    let options = Some(LockOptions::new().with_lease(lease));
+    let waiting = tasks::spawn("waiter", async move { waiter.lock("lock", options).await });
+    eventually("a waiter", || async {
+        let all = Some(GetOptions::new().with_prefix());
+        cluster.client(1).await.get("lock", all).await.unwrap().count() == 2
+    })
+    .await;
+    // Another program leaves it half a segment.
+    let left = space::available(disks[0].0.path()).unwrap() - (1 << 20);
+    let filler = disks[0].0.path().join("filler");
+    std::fs::write(&filler, vec![0; left as usize]).unwrap();
+    // More than fits, also when it has freed its log.
+    let mut writer = cluster.client(1).await;
+    for number in 0..50 {
+        put(&mut writer, number).await.unwrap();
+    }
+    let ends = async {
+        let lock = waiting.await.unwrap().map(drop);
+        let mut event = watch.message().await;
+        while matches!(&event, Ok(Some(response)) if response.created()) {
+            event = watch.message().await;
+        }
+        let renewal = renewals.message().await.map(drop);
+        [lock, event.map(drop), renewal, observer.message().await.map(drop)]
+    };
+    for end in tokio::time::timeout(TIMEOUT, ends).await.unwrap() {
+        let error = end.unwrap_err().to_string();
+        assert!(error.contains("server stopped"), "{error}");
+    }
+    let refusal = client.snapshot().await.map(drop).unwrap_err().to_string();
+    assert!(refusal.contains("may be out of date"), "{refusal}");
+
+    std::fs::remove_file(filler).unwrap();
+    eventually("a stream that stays open", || async {
+        let mut client = cluster.client(0).await;
+        let Ok((mut keeper, mut renewals)) = client.lease_keep_alive(lease).await else {
+            return false;
+        };
+        keeper.keep_alive().await.is_ok() && matches!(renewals.message().await, Ok(Some(_)))
+    })
+    .await;
     cluster.shutdown().await;
 }
 

@@ -139,6 +139,11 @@ impl Applier {
         self.0.snapshot_index.subscribe()
     }
 
+    /// Subscribes to the applied index.
+    pub(crate) fn watch_applied(&self) -> watch::Receiver<LogIndex> {
+        self.0.hooks.watch_applied()
+    }
+
     /// Runs `f` under the machine's read lock.
     pub(crate) fn read<T>(&self, f: impl FnOnce(&Machine) -> T) -> T {
         f(&self.0.machine.read())

@@ -78,6 +78,11 @@ impl LogStore {
         self.wal.last().map(from_disk_id)
     }
 
+    /// Whether `id` is in the log or is the last purged entry.
+    pub(crate) fn has(&self, id: &LogId) -> bool {
+        self.wal.has(to_disk_id(id))
+    }
+
     /// The last vote that was saved.
     pub(crate) fn vote(&self) -> io::Result<Option<Vote>> {
         self.wal.vote().map(|vote| decode(&vote)).transpose()

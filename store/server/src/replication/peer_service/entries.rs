@@ -11,6 +11,7 @@ use openraft::raft::{AppendEntriesRequest, AppendResult};
 use parking_lot::Mutex;
 use tonic::Status;
 
+use super::intake::Intake;
 use crate::base::fatal::Fatal;
 use crate::base::ids::MemberId;
 use crate::replication::consensus::{LogStore, Raft, TypeConfig};
@@ -43,6 +44,7 @@ impl AppendHandler {
     pub(super) fn serve(
         self,
         raft: &Raft,
+        intake: Intake,
         messages: impl Stream<Item = Result<pb::AppendRequest, Status>> + Send + 'static,
     ) -> impl Stream<Item = Result<pb::AppendResponse, Status>> + Send + 'static {
         let (silent, metrics, leader) =
@@ -57,13 +59,16 @@ impl AppendHandler {
                     error.to_string()
                 })?;
                 log.check_leader(&request).inspect_err(|reason| fatal.stop(reason.as_str()))?;
-                silent_flags.lock().push_back(is_silent);
-                Ok(request)
+                Ok((request, is_silent))
             });
             checked.map_err(|error| tracing::debug!(%error, "a stream of entries ended")).ok()
         });
         let requests = requests.take_while(|request| std::future::ready(request.is_some()));
-        let requests = requests.filter_map(std::future::ready);
+        let requests = intake.admit(requests.filter_map(std::future::ready));
+        let requests = requests.map(move |(request, is_silent)| {
+            silent_flags.lock().push_back(is_silent);
+            request
+        });
         raft.stream_append(Box::pin(requests)).filter_map(move |appended| {
             let silent = silent.lock().pop_front().unwrap_or(false);
             std::future::ready(self.respond(appended, silent).transpose())

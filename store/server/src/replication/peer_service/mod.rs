@@ -4,6 +4,7 @@
 
 mod admission;
 mod entries;
+mod intake;
 mod legacy;
 mod proposals;
 mod reads;
@@ -36,6 +37,7 @@ use tower::Service as _;
 
 pub(crate) use self::admission::Claim;
 use self::entries::{AppendHandler, check_vote};
+use self::intake::Intake;
 pub(crate) use self::legacy::LegacySenders;
 use self::proposals::ProposalHandler;
 use self::unknown_senders::UnknownSenders;
@@ -125,7 +127,7 @@ struct Sender(MemberId);
 impl PeerService {
     pub(crate) fn new(parts: PeerServiceParts) -> Self {
         let raft = parts.node.router.raft().clone();
-        let proposals = ProposalHandler::new(raft.clone(), parts.commit_waiters.clone());
+        let proposals = ProposalHandler::new(&parts);
         let unknown_senders = UnknownSenders::new(parts.node.clone());
         Self(Arc::new(Inner {
             parts,
@@ -259,11 +261,9 @@ impl Peer for PeerService {
         };
         let stop = self.0.parts.stop.clone();
         let requests = request.into_inner().take_until(async move { stop.wait().await });
-        let mut admits = space.admission().await;
-        let requests = requests.take_while(move |request| {
-            std::future::ready(admits(request.as_ref().map_or(0, prost::Message::encoded_len)))
-        });
-        Ok(Response::new(Box::pin(incoming.serve(&self.0.raft, requests))))
+        let PeerServiceParts { applier, log, .. } = &self.0.parts;
+        let intake = Intake::new(space.clone(), applier.clone(), log.clone());
+        Ok(Response::new(Box::pin(incoming.serve(&self.0.raft, intake, requests))))
     }
 
     async fn heartbeat(

@@ -10,10 +10,13 @@ use prost::Message as _;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
+use super::PeerServiceParts;
+use crate::base::disk_space::DiskSpace;
 use crate::base::ids::{MemberId, Term};
 use crate::base::limits::FORWARDED_BATCHES_MAX;
 use crate::base::status::EtcdError;
-use crate::replication::consensus::{CommitWaiters, Payload, Raft};
+use crate::replication::consensus::{Applier, CommitWaiters, Payload, Raft};
+use crate::replication::cost::Cost;
 use crate::replication::peer::wire::Malformed;
 use crate::replication::propose::{SubmitResult, submit_local};
 
@@ -22,6 +25,8 @@ use crate::replication::propose::{SubmitResult, submit_local};
 pub(super) struct ProposalHandler {
     raft: Raft,
     commit_waiters: CommitWaiters,
+    space: DiskSpace,
+    applier: Applier,
     /// Backpressure: bounds the forwarded batches in flight, over all followers.
     permits: Arc<Semaphore>,
 }
@@ -29,8 +34,14 @@ pub(super) struct ProposalHandler {
 // === impl ProposalHandler ===
 
 impl ProposalHandler {
-    pub(super) fn new(raft: Raft, commit_waiters: CommitWaiters) -> Self {
-        Self { raft, commit_waiters, permits: Arc::new(Semaphore::new(FORWARDED_BATCHES_MAX)) }
+    pub(super) fn new(parts: &PeerServiceParts) -> Self {
+        Self {
+            raft: parts.node.router.raft().clone(),
+            commit_waiters: parts.commit_waiters.clone(),
+            space: parts.node.space.clone(),
+            applier: parts.applier.clone(),
+            permits: Arc::new(Semaphore::new(FORWARDED_BATCHES_MAX)),
+        }
     }
 
     /// Appends a follower's batches, and responds for those that are rejected.
@@ -57,11 +68,14 @@ impl ProposalHandler {
         let guard = self.commit_waiters.track_proposal(sender);
         let pb::ProposeRequest { term, batch, .. } = request;
         // An entry that cannot be decoded would stop every member.
-        if !Batch::decode(batch.clone()).is_ok_and(|batch| Machine::knows(&batch)) {
-            return Err(Malformed("a batch that cannot be read").into());
-        }
+        let cost = match Batch::decode(batch.clone()) {
+            Ok(decoded) if Machine::knows(&decoded) => Cost::of_batch(&decoded, batch.len()),
+            _ => return Err(Malformed("a batch that cannot be read").into()),
+        };
         let Ok(_permit) = self.permits.try_acquire() else { return Ok(false) };
-        match submit_local(&self.raft, Term(term), Payload(batch)).await {
+        let demand = cost.demand(&self.applier).await;
+        let Some(reservation) = self.space.reserve(demand).await else { return Ok(false) };
+        match submit_local(&self.raft, Term(term), Payload(batch), reservation).await {
             SubmitResult::Rejected => Ok(false),
             SubmitResult::Appended(index) => {
                 guard.committed(index.unwrap_or_default());

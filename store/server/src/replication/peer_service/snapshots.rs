@@ -10,7 +10,9 @@ use tonic::{Status, Streaming};
 
 use super::entries::check_vote;
 use super::{PAUSED, PeerService, stopped};
+use crate::base::disk_space::DiskSpace;
 use crate::base::ids::{MemberId, Term};
+use crate::base::ledger::{Demand, Purpose, Reservation};
 use crate::replication::consensus::SnapshotData;
 use crate::replication::peer::snapshot::SnapshotReceiver;
 use crate::replication::peer::wire::{self, Malformed};
@@ -18,6 +20,29 @@ use crate::replication::types::{SnapshotMeta, decode};
 
 /// Timeout for the next part of a snapshot.
 const PART_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// At least so many of the last bytes stay reserved, and at most twice as many.
+const UNWRITTEN_BYTES_MIN: u64 = 12 << 20;
+
+/// The reservations for the last parts, which may still be in a queue or a memtable.
+#[derive(Default)]
+struct Unwritten {
+    older: Option<Reservation>,
+    newer: Option<Reservation>,
+}
+
+impl Unwritten {
+    /// Whether a part of this size fits.
+    async fn reserve(&mut self, space: &DiskSpace, bytes: usize) -> bool {
+        let demand = Demand { purpose: Purpose::Quorum, bytes: bytes as u64 };
+        let Some(part) = space.reserve(demand).await else { return false };
+        if let Some(full) = self.newer.take_if(|it| it.bytes() >= UNWRITTEN_BYTES_MIN) {
+            self.older = Some(full);
+        }
+        self.newer = Some(self.newer.take().into_iter().fold(part, Reservation::merge));
+        true
+    }
+}
 
 impl PeerService {
     pub(super) async fn receive_snapshot(
@@ -52,16 +77,16 @@ impl PeerService {
         tracing::info!(from = %format_args!("{leader:x}"), %meta, "receiving a snapshot");
         let receiving = self.0.parts.metrics.peers.receiving_snapshot(leader);
         let incoming = SnapshotReceiver::start(self.0.parts.applier.home().clone());
+        let mut unwritten = Unwritten::default();
         let mut wants_more = true;
         while wants_more {
             match next_part(&mut parts).await? {
-                Some(Part::Data(_)) if space.is_paused() => {
-                    tracing::warn!("the snapshot does not fit on the disk");
-                    space.snapshot_did_not_fit();
-                    return Err(Status::data_loss(PAUSED));
-                }
                 Some(Part::Data(part)) => {
-                    space.wrote(part.len());
+                    if space.is_paused() || !unwritten.reserve(space, part.len()).await {
+                        tracing::warn!("the snapshot does not fit on the disk");
+                        space.snapshot_did_not_fit();
+                        return Err(Status::data_loss(PAUSED));
+                    }
                     self.0.parts.contact.record(leader);
                     wants_more = incoming.push(part).await;
                 }
@@ -73,6 +98,7 @@ impl PeerService {
             tracing::warn!(%error, "rejected a received snapshot");
             Status::data_loss(error.to_string())
         })?;
+        drop(unwritten);
         let installed = self.0.raft.install_full_snapshot(vote, Snapshot { meta, snapshot });
         let vote = Some(wire::from_vote(&installed.await.map_err(stopped)?.vote));
         receiving.installed();
