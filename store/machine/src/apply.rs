@@ -134,6 +134,7 @@ impl Machine {
         }
         let checksum = checksum(&applied.state);
         machine.digests.extend(log_index, checksum, &mut applied.state);
+        machine.drop_spent_notes(&mut applied.state);
     }
 
     /// Whether this version supports every command in `batch`.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use kijabi_proto::command::MemberAttributes;
 use kijabi_proto::etcdserverpb as pb;
-use kijabi_proto::standby::Record;
+use kijabi_proto::standby::{Notes, Record};
 use prost::Message as _;
 
 use crate::auth::{Auth, Caller};
@@ -44,6 +44,7 @@ pub struct Machine {
     pub(crate) auth: Auth,
     /// `None` in a store that never was a standby or fenced.
     pub(crate) standby: Option<Arc<Record>>,
+    pub(crate) source_notes: Option<Arc<Notes>>,
     pub(crate) applied_index: u64,
     pub(crate) applied_term: u64,
     /// The revision and applied index that readers see while a later entry is unpublished.
@@ -63,6 +64,8 @@ impl Machine {
         let auth = Auth::open(&*state)?;
         let standby = state.get(Table::Cluster, meta::STANDBY)?.map(Record::decode).transpose();
         let standby = standby.map_err(|error| StateError(format!("the store's role: {error}")))?;
+        let notes = state.get(Table::Cluster, meta::STANDBY_NOTES)?.map(Notes::decode).transpose();
+        let notes = notes.map_err(|error| StateError(format!("the standby's notes: {error}")))?;
         let applied = |key| meta::read_i64(&*state, key).map(|n| n.unwrap_or(0).cast_unsigned());
         let applied_index = applied(meta::APPLIED_INDEX)?;
         let applied_term = applied(meta::APPLIED_TERM)?;
@@ -74,6 +77,7 @@ impl Machine {
             cluster,
             auth,
             standby: standby.map(Arc::new),
+            source_notes: notes.map(Arc::new),
             applied_index,
             applied_term,
             published: None,

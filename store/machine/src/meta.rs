@@ -19,6 +19,8 @@ pub(crate) const LEASE_TIME: &[u8] = b"lease_time";
 pub(crate) const DIGEST: &[u8] = b"digest";
 /// The record of a standby or a fenced store. It is in the cluster table.
 pub(crate) const STANDBY: &[u8] = b"standby/record";
+/// A standby's notes on its source, also in the cluster table.
+pub(crate) const STANDBY_NOTES: &[u8] = b"standby/notes";
 
 /// Reads a number.
 pub(crate) fn read_i64(state: &dyn StateView, key: &[u8]) -> Result<Option<i64>, StateError> {

@@ -9,6 +9,7 @@ use kijabi_server::Config;
 use kijabi_source::{self as source, CALL_TIMEOUT, Source};
 
 use crate::error::Error;
+use crate::listeners;
 
 const OLDEST: Version = Version { major: 3, minor: 4 };
 
@@ -24,6 +25,9 @@ pub(crate) async fn before_start(source: &Source, config: &Config) -> Result<(),
                 "{url} is this member itself; beside its source, it needs other --listen-client-urls and --listen-peer-urls"
             ));
         }
+    }
+    if listeners::is_guarded(source) {
+        listeners::check_clients(config)?;
     }
     let mut failures = Vec::new();
     for url in &source.urls {
@@ -44,6 +48,9 @@ async fn check_member(source: &Source, url: &str, config: &Config) -> Result<(),
         return Err(source::Error::NotPrimary(url.to_owned()).into());
     }
     link.check_rights().await?;
+    if listeners::is_guarded(source) || link.open_revision().await?.is_none() {
+        listeners::check_peers(config, &link.members().await?).map_err(Error::Blocked)?;
+    }
     quota(config, status.db_size_in_use.unsigned_abs())
 }
 
@@ -73,7 +80,7 @@ pub(crate) fn quota(config: &Config, bytes: u64) -> Result<(), Error> {
 
 /// Whether `url` is one of this member's client URLs, under any name. One that reaches it through
 /// a balancer shows later, when it answers as a standby.
-async fn is_own(url: &str, config: &Config) -> bool {
+pub(crate) async fn is_own(url: &str, config: &Config) -> bool {
     let remote = resolve(url).await;
     for own in config.listen_client_urls.iter().chain(&config.listen_client_http_urls) {
         let matches = |own: &SocketAddr| {
@@ -87,6 +94,11 @@ async fn is_own(url: &str, config: &Config) -> bool {
         }
     }
     false
+}
+
+/// Whether `url` means this machine.
+pub(crate) async fn is_local(url: &str) -> bool {
+    url.starts_with("unix") || resolve(url).await.iter().any(|it| it.ip().is_loopback())
 }
 
 /// The addresses of a URL; none for a Unix socket, or if they cannot be found in time.

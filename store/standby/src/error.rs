@@ -1,7 +1,11 @@
 //! Why following or a step of a promotion failed, by what has to happen next.
 
-use kijabi_server::standby::ReplicaError;
+use kijabi_server::standby::{Demands, ReplicaError};
 use kijabi_source as source;
+
+/// How rustls reports a server that wants a client certificate, by its version of TLS and of Go.
+const CERTIFICATE_ALERTS: [&str; 3] =
+    ["alert: CertificateRequired", "alert: BadCertificate", "alert: HandshakeFailure"];
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -21,6 +25,15 @@ pub(crate) enum Error {
 }
 
 impl Error {
+    /// What the source has refused the standby itself for.
+    pub(crate) fn demands(&self) -> Demands {
+        let is_alert = |text: &str| CERTIFICATE_ALERTS.iter().any(|it| text.contains(it));
+        Demands {
+            certificate: matches!(self, Self::Source(source::Error::Failed(_, text)) if is_alert(text)),
+            login: matches!(self, Self::Source(source::Error::Denied(_))),
+        }
+    }
+
     pub(crate) fn needs_operator(&self) -> bool {
         matches!(
             self,

@@ -14,7 +14,7 @@ use tonic::Status;
 use crate::leader::Leader;
 use crate::metrics::Metrics;
 use crate::promote::Promoter;
-use crate::{check, follow};
+use crate::{check, follow, lookout, notes};
 
 /// Calls that are answered at once, so that a long step does not hold up the status.
 const CALLS_MAX: usize = 16;
@@ -27,29 +27,38 @@ impl Follower for Standby {
         checking.map(|result| result.map_err(|reason| format!("--standby-of: {reason}"))).boxed()
     }
 
+    fn before_serving<'a>(&'a self, replica: &'a Replica) -> BoxFuture<'a, ()> {
+        lookout::before_serving(replica, &self.0).boxed()
+    }
+
     fn run(
         self: Arc<Self>,
         replica: Replica,
-        mut calls: mpsc::Receiver<Call>,
+        calls: mpsc::Receiver<Call>,
     ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let metrics = Metrics::new(replica.registry());
-            loop {
-                let term = tokio::select! {
-                    biased;
-                    term = replica.leads() => term,
-                    // Dropping a call tells its client that the leader has changed.
-                    Some(_) = calls.recv() => continue,
-                    never = metrics.update(&replica, None) => never,
-                };
-                let leader = Leader::new(replica.clone(), self.0.clone(), term);
-                tokio::select! {
-                    () = replica.deposed(term) => {}
-                    () = lead(&leader, &mut calls) => {}
-                    never = metrics.update(&replica, Some(&leader)) => never,
-                }
-            }
+            tokio::join!(take_turns(&replica, &self.0, calls), lookout::run(&replica, &self.0));
         })
+    }
+}
+
+/// Leads whenever this member is elected. Never returns.
+async fn take_turns(replica: &Replica, source: &Source, mut calls: mpsc::Receiver<Call>) {
+    let metrics = Metrics::new(replica.registry());
+    loop {
+        let term = tokio::select! {
+            biased;
+            term = replica.leads() => term,
+            // Dropping a call tells its client that the leader has changed.
+            Some(_) = calls.recv() => continue,
+            never = metrics.update(replica, None) => never,
+        };
+        let leader = Leader::new(replica.clone(), source.clone(), term);
+        tokio::select! {
+            () = replica.deposed(term) => {}
+            () = lead(&leader, &mut calls) => {}
+            never = metrics.update(replica, Some(&leader)) => never,
+        }
     }
 }
 
@@ -67,13 +76,14 @@ async fn lead(leader: &Leader, calls: &mut mpsc::Receiver<Call>) {
             }
         }
     };
-    tokio::join!(answering, follow::run(leader), promoter.tend());
+    tokio::join!(answering, follow::run(leader), promoter.tend(), notes::tend(leader));
 }
 
 /// A step runs to its end even if its client has gone, but begins no promotion then.
-async fn answer(leader: &Leader, promoter: &Promoter<'_>, Call { request, reply }: Call) {
+async fn answer(leader: &Leader, promoter: &Promoter<'_>, call: Call) {
+    let Call { request, authorize, reply } = call;
     let result = match request {
-        Some(request) => promoter.step(request, || !reply.is_closed()).await,
+        Some(request) => promoter.step(request, authorize, || !reply.is_closed()).await,
         None => Ok(leader.progress()),
     };
     let _ = reply.send(result.map_err(|error| Status::failed_precondition(error.to_string())));

@@ -10,7 +10,7 @@ use kijabi_machine::Machine;
 use kijabi_machine::standby::UNKNOWN_TTL_SECONDS;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{Position, Progress, Record};
-use kijabi_server::standby::Replica;
+use kijabi_server::standby::{Demands, Replica};
 use kijabi_source::{Head, Link, Source};
 use parking_lot::Mutex;
 
@@ -29,6 +29,8 @@ pub(crate) struct Leader {
     /// Held while leases, users or a snapshot are copied, so that an older answer of the source
     /// never overwrites a newer one.
     pub(crate) copying: tokio::sync::Mutex<()>,
+    /// Held while the notes on the source are changed.
+    pub(crate) noting: tokio::sync::Mutex<()>,
 }
 
 /// The activities that can fail on their own.
@@ -39,6 +41,7 @@ pub(crate) enum Task {
     Leases,
     Users,
     Hashes,
+    Members,
 }
 
 #[derive(Default)]
@@ -49,7 +52,9 @@ struct Seen {
     ahead: VecDeque<(i64, u64)>,
     is_seeding: bool,
     /// For each [`Task`], its failure and whether that needs an operator.
-    problems: [Option<(String, bool)>; 5],
+    problems: [Option<(String, bool)>; 6],
+    /// What the source has refused this standby for, since the users were last known to be current.
+    refusals: Demands,
 }
 
 impl Leader {
@@ -60,6 +65,7 @@ impl Leader {
             term,
             seen: Mutex::default(),
             copying: tokio::sync::Mutex::default(),
+            noting: tokio::sync::Mutex::default(),
         }
     }
 
@@ -177,8 +183,21 @@ impl Leader {
         self.seen.lock().is_seeding = is_seeding;
     }
 
+    pub(crate) fn refusals(&self) -> Demands {
+        self.seen.lock().refusals
+    }
+
+    pub(crate) fn forget_refusals(&self) {
+        self.seen.lock().refusals = Demands::default();
+    }
+
     /// Records how a task fares, and logs a change.
     pub(crate) fn report(&self, task: Task, failure: Option<&Error>) {
+        if let Some(demands) = failure.map(Error::demands) {
+            let refusals = &mut self.seen.lock().refusals;
+            refusals.certificate |= demands.certificate;
+            refusals.login |= demands.login;
+        }
         let problem = failure.map(|error| (error.to_string(), error.needs_operator()));
         let before =
             std::mem::replace(&mut self.seen.lock().problems[task as usize], problem.clone());

@@ -1,8 +1,8 @@
 //! A standby: a cluster that follows another etcd or Kijabi, verifies its copy, and takes over at
 //! an operator's command. docs/design/standby.md has the safety argument.
 //!
-//! Everything here runs on the standby's leader. The role and its commands are in the state
-//! machine.
+//! Everything here but the lookout runs on the standby's leader. The role and its commands are in
+//! the state machine.
 
 mod check;
 mod error;
@@ -10,7 +10,10 @@ mod fence;
 mod follow;
 mod follower;
 mod leader;
+mod listeners;
+mod lookout;
 mod metrics;
+mod notes;
 mod promote;
 mod state;
 

@@ -3,6 +3,7 @@
 //! They have entries of their own, because the types of ordinary commands are released and cannot
 //! grow. Each names the state that it continues, and is refused without effect in any other.
 
+mod notes;
 mod revisions;
 mod role;
 mod seed;
@@ -39,7 +40,11 @@ const REFUSED: Error = Error::NotPrimaryLessor;
 /// The payload of a log entry with one command.
 pub fn encode_entry(origin: u64, id: u64, change: Change) -> Vec<u8> {
     let mut payload = Batch { commands: vec![Command::default()], origin, id }.encode_to_vec();
-    Envelope { command: Some(pb::Command { change: Some(change) }) }.encode_raw(&mut payload);
+    // The last change that a version knows is the one that it sees.
+    let stand_in = matches!(change, Change::Notes(_)).then(|| Change::Halt(String::new()));
+    for change in stand_in.into_iter().chain([change]) {
+        Envelope { command: Some(pb::Command { change: Some(change) }) }.encode_raw(&mut payload);
+    }
     payload
 }
 
@@ -101,12 +106,18 @@ impl Machine {
         let machine: &mut dyn Access =
             if allows_readers(change) { machine } else { &mut Exclusive(machine) };
         machine.published = Some((before, machine.applied_index));
-        let outcome = apply(machine, now_ms, change, &mut applied);
+        let outcome = match change {
+            Change::Notes(_) => Ok(Outcome::Version),
+            _ => apply(machine, now_ms, change, &mut applied),
+        };
         if let Err(Error::State(error)) = outcome {
             return Err(machine.poisoned.insert(error).clone());
         }
         applied.outcomes.push(outcome);
         Self::end_entry(machine, (log_index, term), before, &mut applied);
+        if let Change::Notes(notes) = change {
+            machine.set_notes(notes, &mut applied.state);
+        }
         Ok(applied)
     }
 

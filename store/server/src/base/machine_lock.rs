@@ -14,6 +14,7 @@ use parking_lot::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Notify;
 
+use super::door::Door;
 use super::read_view::Views;
 use super::role::RoleCell;
 use super::sync::{AtomicU64, AtomicUsize, Mutex, RwLock};
@@ -36,6 +37,7 @@ pub(crate) struct MachineLock {
     unblocked: Notify,
     views: Views,
     role: RoleCell,
+    door: Door,
 }
 
 impl MachineLock {
@@ -44,6 +46,7 @@ impl MachineLock {
             live_bytes: machine.live_bytes().into(),
             deletion_bytes: machine.deletion_bytes().into(),
             role: RoleCell::new(machine.standby()),
+            door: Door::new(&machine),
             machine: RwLock::new(machine),
             writer: Mutex::new(()),
             blocked: 0.into(),
@@ -60,6 +63,11 @@ impl MachineLock {
     /// The store's role, without locking.
     pub(crate) fn role(&self) -> &RoleCell {
         &self.role
+    }
+
+    /// Whom a standby keeps out, without locking.
+    pub(crate) fn door(&self) -> &Door {
+        &self.door
     }
 
     /// [`Machine::live_bytes`] as readers last saw it, without locking.

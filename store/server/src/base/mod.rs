@@ -1,6 +1,7 @@
 //! Types that all layers share: errors, limits, ids, the Raft status and task groups.
 
 pub(crate) mod disk_space;
+pub(crate) mod door;
 pub(crate) mod error;
 pub(crate) mod fatal;
 pub(crate) mod framing;

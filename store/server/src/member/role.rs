@@ -12,7 +12,7 @@ use super::repair::PeersFile;
 use super::start_error::StartCause;
 use crate::base::identity;
 use crate::config::Config;
-use crate::standby::Follower;
+use crate::standby::{Follower, Replica};
 use crate::store::Store;
 use crate::store::files::MemberFiles;
 
@@ -44,7 +44,11 @@ pub(super) async fn check(config: &Config, follower: &dyn Follower) -> Result<()
 
 /// Called before a member serves, once it has caught up. With a source, an unused store becomes a
 /// standby here, so that it never takes a write.
-pub(super) async fn settle(store: &Store, has_source: bool) -> Result<(), StartCause> {
+pub(super) async fn settle(
+    store: &Store,
+    follower: Option<&dyn Follower>,
+) -> Result<(), StartCause> {
+    let has_source = follower.is_some();
     let is_unused = || store.serializable().read().is_unused();
     while has_source && is_unused() {
         // Only the leader's proposal is taken.
@@ -67,6 +71,9 @@ pub(super) async fn settle(store: &Store, has_source: bool) -> Result<(), StartC
             );
         }
         _ => {}
+    }
+    if let Some(follower) = follower {
+        follower.before_serving(&Replica(store.clone())).await;
     }
     if is_ordinary(&record) { Ok(()) } else { Ok(set_format(store, false).await?) }
 }

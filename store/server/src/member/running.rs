@@ -120,7 +120,7 @@ impl RunningMember {
         components.servers = listeners.serve_metrics(&config, &endpoints, &shutdown);
         let getting_ready = async {
             get_ready(&components, &addresses, claims, is_repairing).await?;
-            role::settle(&core.store, follower.is_some()).await?;
+            role::settle(&core.store, follower.as_deref()).await?;
             // Not earlier: until it has caught up, its membership may be outdated.
             PeersFile::update(&files, core.store.node().identity(), &components.raft).await;
             Ok(())

@@ -81,7 +81,7 @@ pub(super) async fn serve_http(
     let (task_group, spawner) = TaskGroup::new();
     let (builder, streams) = (builder(&service, spawner), Streams::default());
     let stream = ControlFrameLimiter::new(Gather::new(stream, streams.clone()));
-    let connection = Connection::next(remote);
+    let connection = Connection::next(remote, transport.secure);
     let handler = hyper::service::service_fn(move |mut request: http::Request<_>| {
         request.extensions_mut().insert(connection);
         if let Some(identity) = &identity {

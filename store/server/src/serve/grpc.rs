@@ -29,7 +29,7 @@ use tonic::{Code, Status};
 use tower::Service as _;
 
 use super::metered_body::{self, MeteredRequest, MeteredResponse};
-use super::{reflection, txns, unary};
+use super::{door, reflection, txns, unary};
 use crate::cluster::Cluster;
 use crate::hub::Hub;
 use crate::maintenance::background::DatabaseSize;
@@ -142,6 +142,13 @@ impl Grpc {
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
+        let mut changes = None;
+        if self.store.door().is_watched() {
+            match door::admit(&self.store, &request) {
+                Ok(admitted) => changes = admitted,
+                Err(refusal) => return refusal.into_http(),
+            }
+        }
         let version = request.headers().get("client-api-version");
         let version = version.and_then(|version| version.to_str().ok());
         let Some(mut call) = self.metrics.rpc.begin(request.uri().path(), version) else {
@@ -168,6 +175,10 @@ impl Grpc {
             metered_body::note_refusal(meter.as_deref(), response.headers());
             return response;
         }
+        let response = match changes {
+            Some(changes) => door::until_change(&self.store, changes, response),
+            None => response,
+        };
         response.map(|body| Body::new(MeteredResponse::new(body, call, meter)))
     }
 

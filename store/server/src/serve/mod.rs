@@ -9,6 +9,7 @@ pub(crate) mod authority;
 mod clients;
 mod connection;
 pub(crate) mod control_frames;
+mod door;
 pub mod front;
 pub(crate) mod gateway;
 mod grpc;

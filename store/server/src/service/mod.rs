@@ -33,6 +33,8 @@ use kijabi_machine::Outcome;
 use kijabi_proto::etcdserverpb::ResponseHeader;
 use tonic::Status;
 
+use crate::base::door::Proof;
+use crate::config::Config;
 use crate::store::Store;
 
 /// Identifies a request's connection; stored in the request's extensions.
@@ -41,6 +43,7 @@ pub(crate) struct Connection {
     pub(crate) id: u64,
     /// `None` on a Unix socket.
     pub(crate) remote: Option<SocketAddr>,
+    has_tls: bool,
 }
 
 impl Connection {
@@ -48,9 +51,20 @@ impl Connection {
         request.extensions().get::<Self>().map_or(0, |it| it.id)
     }
 
-    pub(crate) fn next(remote: Option<SocketAddr>) -> Self {
+    /// What the connection of a client's request proves.
+    pub(crate) fn proof(extensions: &http::Extensions, config: &Config) -> Proof {
+        match extensions.get::<Self>() {
+            Some(Self { remote: None, .. }) => Proof::Ownership,
+            Some(Self { has_tls: true, .. }) if config.client_tls.trusted_ca_file.is_some() => {
+                Proof::Certificate
+            }
+            _ => Proof::Nothing,
+        }
+    }
+
+    pub(crate) fn next(remote: Option<SocketAddr>, has_tls: bool) -> Self {
         static LAST: AtomicU64 = AtomicU64::new(0);
-        Self { id: LAST.fetch_add(1, Ordering::Relaxed) + 1, remote }
+        Self { id: LAST.fetch_add(1, Ordering::Relaxed) + 1, remote, has_tls }
     }
 }
 

@@ -2,14 +2,17 @@
 
 use kijabi_proto::standby as pb;
 use kijabi_proto::standby::command::Change;
+use kijabi_proto::standby::promote_request::Step;
 use kijabi_proto::standby::standby_server::Standby;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status};
 
+use super::Connection;
 use crate::base::error::Error;
 use crate::security::auth::Rpc;
 use crate::standby::Call;
-use crate::store::{Store, credentials};
+use crate::store::Store;
+use crate::store::credentials::{self, Credentials};
 
 /// These calls have no row in the table of etcd's. Whoever may take a snapshot may change the role.
 const CHANGE_ROLE: Rpc = Rpc::Snapshot;
@@ -25,10 +28,21 @@ impl StandbyService {
         Self { store, follower }
     }
 
-    async fn call(&self, request: Option<pb::PromoteRequest>) -> Result<pb::Progress, Status> {
+    async fn call(
+        &self,
+        request: Option<pb::PromoteRequest>,
+        credentials: Credentials,
+    ) -> Result<pb::Progress, Status> {
         let missing = || Status::failed_precondition("the leader was started without --standby-of");
         let (reply, progress) = oneshot::channel();
-        let sent = self.follower.as_ref().ok_or_else(missing)?.try_send(Call { request, reply });
+        let store = self.store.clone();
+        let authorize = Box::pin(async move {
+            store.own_barrier().await?;
+            credentials.caller(&store, CHANGE_ROLE).await?;
+            Ok::<_, Status>(())
+        });
+        let call = Call { request, authorize, reply };
+        let sent = self.follower.as_ref().ok_or_else(missing)?.try_send(call);
         sent.map_err(|_| Error::TooManyRequests)?;
         progress.await.map_err(|_dropped| Error::LeaderChanged)?
     }
@@ -58,7 +72,7 @@ impl Standby for StandbyService {
         if !self.store.is_leader() || self.follower.is_none() {
             return Ok(self.response(None));
         }
-        Ok(self.response(Some(self.call(None).await?)))
+        Ok(self.response(Some(self.call(None, Credentials::default()).await?)))
     }
 
     async fn promote(
@@ -69,7 +83,15 @@ impl Standby for StandbyService {
         if !self.store.is_leader() {
             return Err(Error::LeaderChanged.into());
         }
-        Ok(self.response(Some(self.call(Some(request.into_inner())).await?)))
+        // This step cannot copy the users first, so outdated rights must not do.
+        let proof = Connection::proof(request.extensions(), self.store.config());
+        if request.get_ref().step() == Step::Force
+            && let Some(closure) = self.store.door().closure(proof)
+        {
+            return Err(Status::permission_denied(closure.to_string()));
+        }
+        let credentials = Credentials::from_request(&self.store, &request);
+        Ok(self.response(Some(self.call(Some(request.into_inner()), credentials).await?)))
     }
 
     async fn fence(

@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 pub use self::replica::{Hash, Replica, ReplicaError};
+pub use crate::base::door::Demands;
 use crate::config::Config;
 
 /// Calls that wait for the follower.
@@ -23,6 +24,9 @@ pub trait Follower: Send + Sync + 'static {
     /// Checks the source, before a new member's directory is created.
     fn check<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<(), String>>;
 
+    /// Called before each run of the member serves clients.
+    fn before_serving<'a>(&'a self, replica: &'a Replica) -> BoxFuture<'a, ()>;
+
     /// Runs beside one run of the member, until it is dropped.
     fn run(
         self: Arc<Self>,
@@ -32,10 +36,11 @@ pub trait Follower: Send + Sync + 'static {
 }
 
 /// An operator's request to the leader, already authorized.
-#[derive(Debug)]
 pub struct Call {
     /// A step of a promotion; `None` only asks.
     pub request: Option<PromoteRequest>,
+    /// Authorizes the caller again, by the users that the copy has when it is awaited.
+    pub authorize: BoxFuture<'static, Result<(), Status>>,
     /// For the progress after it.
     pub reply: oneshot::Sender<Result<Progress, Status>>,
 }

@@ -9,6 +9,7 @@ use kijabi_proto::standby::Record;
 use kijabi_proto::standby::command::Change;
 use tokio::sync::watch;
 
+use crate::base::door::Demands;
 use crate::base::error::Error;
 use crate::base::ids::Term;
 use crate::config::Config;
@@ -90,6 +91,16 @@ impl Replica {
     /// Subscribes to it.
     pub fn watch_record(&self) -> watch::Receiver<Arc<Record>> {
         self.0.role().watch()
+    }
+
+    /// What this member itself has seen its source demand.
+    pub fn seen_demands(&self) -> Demands {
+        self.0.door().seen()
+    }
+
+    /// Keeps out the clients of this member that do not meet them.
+    pub fn set_seen_demands(&self, demands: Demands) {
+        self.0.door().set_seen(demands);
     }
 
     /// Changes with each applied entry.

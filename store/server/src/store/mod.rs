@@ -25,6 +25,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 pub(crate) use self::view::View;
 use crate::base::disk_space::{DiskSpace, Level};
+use crate::base::door::Door;
 use crate::base::error::Error;
 use crate::base::ids::{LogIndex, MemberId, Term};
 use crate::base::limits::{
@@ -279,6 +280,11 @@ impl Store {
     /// Whether the store is a primary, a standby or fenced.
     pub(crate) fn role(&self) -> &RoleCell {
         self.0.node.machine.role()
+    }
+
+    /// Whom a standby keeps out.
+    pub(crate) fn door(&self) -> &Door {
+        self.0.node.machine.door()
     }
 
     pub(crate) fn check_primary(&self) -> Result<(), Error> {

@@ -10,6 +10,7 @@ use super::leases::{self, Scope};
 use super::{POLL_INTERVAL, users, verify};
 use crate::error::Error;
 use crate::leader::{Leader, Task};
+use crate::notes;
 
 /// The least pause between two runs of a task, in seconds and as a multiple of its duration. The
 /// multiple bounds its share of one of the source's cores.
@@ -50,6 +51,7 @@ pub(super) struct Schedule {
     users: Due,
     hashes: Due,
     was_verified: bool,
+    lacked_users: bool,
 }
 
 impl Schedule {
@@ -61,6 +63,8 @@ impl Schedule {
             let _copying = leader.copying.lock().await;
             // A promotion does all of this itself.
             if leader.replica.record().promotion.is_none() {
+                let remembered = notes::remember_members(leader, link).await;
+                leader.report(Task::Members, remembered.as_ref().err());
                 self.copy_leases(leader, link).await;
                 self.copy_users(leader, link).await;
                 self.verify(leader, link).await?;
@@ -80,13 +84,20 @@ impl Schedule {
     }
 
     async fn copy_users(&mut self, leader: &Leader, link: &Link) {
-        if !self.users.is_now() {
+        let lacks_users = || notes::read(&leader.replica).lacks_users;
+        // A standby that has just closed keeps its clients waiting.
+        let has_closed = lacks_users() && !self.lacked_users;
+        if !self.users.is_now() && !has_closed {
             return;
         }
         let started = clock::now();
         let copied = users::copy(leader, link).await;
-        let pace =
-            copied.as_ref().map_or(AGAIN, |is_told| if *is_told { USERS } else { USERS_UNTOLD });
+        self.lacked_users = lacks_users();
+        let pace = match copied {
+            Ok(true) => USERS,
+            Ok(false) if !self.lacked_users => USERS_UNTOLD,
+            _ => AGAIN,
+        };
         self.users = Due::after(started.elapsed(), pace);
         leader.report(Task::Users, copied.as_ref().err());
     }

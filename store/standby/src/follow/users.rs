@@ -12,6 +12,7 @@ use prost::Message as _;
 use super::seed::{AUTH_BUCKETS, Download};
 use crate::error::Error;
 use crate::leader::Leader;
+use crate::{lookout, notes};
 
 /// They go into one entry of the log.
 const BYTES_MAX: usize = 32 << 20;
@@ -41,7 +42,7 @@ impl Gate {
         }
         tokio::time::sleep_until(self.next.unwrap_or_else(clock::now)).await;
         self.next = Some(clock::now() + GATE_INTERVAL);
-        match link.open_revision().await {
+        match lookout::open_revision(&leader.source, link).await {
             Ok(Some(open)) => self.open = open,
             // It is fenced, and a promotion copies its users.
             Err(source::Error::NotPrimary(_)) => self.open = revision,
@@ -70,6 +71,7 @@ pub(crate) async fn copy(leader: &Leader, link: &Link) -> Result<bool, Error> {
     if has_any || link.users_and_roles().await?.is_some() {
         copy_from_snapshot(leader, link).await?;
     }
+    notes::users_are_current(leader).await?;
     Ok(false)
 }
 
@@ -79,10 +81,14 @@ pub(crate) async fn copy_if_changed(
     link: &Link,
     status: (bool, u64),
 ) -> Result<(), Error> {
-    if leader.replica.read(|it| (it.auth().enabled(), it.auth().revision())) == status {
-        return Ok(());
+    if leader.replica.read(|it| (it.auth().enabled(), it.auth().revision())) != status {
+        // The snapshot may take minutes, or fail.
+        if status.0 {
+            notes::users_have_changed(leader).await?;
+        }
+        copy_from_snapshot(leader, link).await?;
     }
-    copy_from_snapshot(leader, link).await
+    notes::users_are_current(leader).await
 }
 
 async fn copy_from_snapshot(leader: &Leader, link: &Link) -> Result<(), Error> {

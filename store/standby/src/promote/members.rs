@@ -16,10 +16,10 @@ use tonic_prost::ProstCodec;
 
 use super::refuse;
 use super::stopped::{Port, probe};
-use crate::check::{is_before_3_6, resolve};
+use crate::check::{is_before_3_6, is_local};
 use crate::error::Error;
-use crate::fence;
 use crate::leader::Leader;
+use crate::{fence, notes};
 
 /// Returns a connection to a voter, and a promotion without its token.
 pub(super) async fn find(leader: &Leader) -> Result<(Link, Promotion), Error> {
@@ -74,13 +74,44 @@ async fn connect(leader: &Leader) -> Result<Link, Error> {
             }
         }
     }
-    let advice = if is_lost { ". If the source is lost, use --force" } else { "" };
+    let advice = match (is_lost, unnamed_survivor(leader).await) {
+        (_, Some(answer)) => format!(". The source is not lost: {answer}; name it in --standby-of"),
+        (true, None) => ". If the source is lost, use --force".to_owned(),
+        (false, None) => String::new(),
+    };
     refuse(format!("{}{advice}", failures.join("; ")))
+}
+
+/// Asks the endpoints and all other members that the source is known to have. Says which one
+/// answers, if any does.
+pub(super) async fn survivor(leader: &Leader) -> Option<String> {
+    let named = join_all(leader.source.urls.iter().map(|url| answer(leader, url)));
+    let (named, unnamed) = tokio::join!(named, unnamed_survivor(leader));
+    named.into_iter().flatten().next().or(unnamed)
+}
+
+async fn unnamed_survivor(leader: &Leader) -> Option<String> {
+    let urls = notes::unnamed_members(&leader.replica, &leader.source).await;
+    let answers = join_all(urls.iter().map(|url| unnamed_answer(leader, url))).await;
+    answers.into_iter().flatten().next()
+}
+
+async fn unnamed_answer(leader: &Leader, url: &str) -> Option<String> {
+    if may_log_in(&leader.source, url).await {
+        return answer(leader, url).await;
+    }
+    (probe(url).await == Port::Accepts).then(|| format!("{url} takes connections"))
+}
+
+async fn answer(leader: &Leader, url: &str) -> Option<String> {
+    let (asked, answers) = ask(leader, url).await;
+    let how = asked.err().map(|error| format!(" ({error})")).unwrap_or_default();
+    answers.then(|| format!("{url} answers{how}"))
 }
 
 /// Reads the source's position at an endpoint, and tells whether the source may be what answers
 /// there. One that turns the standby away may well serve others, or have a successor.
-pub(super) async fn ask(leader: &Leader, url: &str) -> (Result<Link, Error>, bool) {
+async fn ask(leader: &Leader, url: &str) -> (Result<Link, Error>, bool) {
     let started = clock::now();
     let attempt = || async {
         let link = leader.source.connect(url).await?;
@@ -162,8 +193,4 @@ async fn may_log_in(source: &Source, url: &str) -> bool {
         }
     }
     false
-}
-
-async fn is_local(url: &str) -> bool {
-    url.starts_with("unix") || resolve(url).await.iter().any(|it| it.ip().is_loopback())
 }

@@ -7,7 +7,7 @@ mod stopped;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::BoxFuture;
 use kijabi_common::{clock, rng};
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::promote_request::Step;
@@ -15,13 +15,14 @@ use kijabi_proto::standby::promotion::Phase;
 use kijabi_proto::standby::{Progress, PromoteRequest, Promotion, Role, Seal};
 use kijabi_source::Link;
 use tokio::sync::MutexGuard;
+use tonic::Status;
 
 use self::stopped::Witnesses;
 use crate::error::Error;
-use crate::fence;
 use crate::follow::leases::{self, Scope};
 use crate::follow::{halt_if_diverged, users, verify};
 use crate::leader::{Leader, Task};
+use crate::{check, fence, listeners, notes};
 
 /// The source is fenced only when catching up takes less than this, because writes pause meanwhile.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
@@ -30,6 +31,11 @@ const ATTEMPTS_MAX: usize = 10;
 const COMPARE_PAUSE: Duration = Duration::from_millis(300);
 /// How often a pending promotion's fence is checked, or an aborted one's is lifted.
 const TEND_INTERVAL: Duration = Duration::from_secs(1);
+/// The quota must leave room for at least a write of this size.
+const WRITE_BYTES: u64 = 4 << 10;
+
+/// Checks the caller's rights when it is awaited.
+type Authorize = BoxFuture<'static, Result<(), Status>>;
 
 pub(crate) struct Promoter<'a> {
     leader: &'a Leader,
@@ -54,6 +60,7 @@ impl<'a> Promoter<'a> {
     pub(crate) async fn step(
         &self,
         request: PromoteRequest,
+        authorize: Authorize,
         is_attended: impl Fn() -> bool,
     ) -> Result<Progress, Error> {
         let (leader, _stepping) = (self.leader, self.stepping.lock().await);
@@ -78,7 +85,7 @@ impl<'a> Promoter<'a> {
                     record.halted
                 ));
             }
-            (_, Step::Prepare) => self.prepare(pending, request, is_attended).await?,
+            (_, Step::Prepare) => self.prepare(pending, request, authorize, is_attended).await?,
             (_, Step::Commit) => running = self.commit(pending, request).await?,
         }
         Ok(Progress { running, ..leader.progress() })
@@ -88,12 +95,14 @@ impl<'a> Promoter<'a> {
         &self,
         pending: Option<&Promotion>,
         request: PromoteRequest,
+        authorize: Authorize,
         is_attended: impl Fn() -> bool,
     ) -> Result<(), Error> {
         let leader = self.leader;
         if leader.is_seeding() {
             return refuse("the standby is being seeded again");
         }
+        check_fitness(leader)?;
         if let Some(promotion) = pending {
             match promotion.phase() {
                 // The source may have gone on since, so it is compared again.
@@ -114,6 +123,9 @@ impl<'a> Promoter<'a> {
             halt_if_diverged(leader, error).await;
         }
         let (found, _copying) = rehearsed?;
+        // Only now are the users the source's. The fence is set with the standby's own rights.
+        authorize.await.map_err(|refusal| Error::Blocked(refusal.message().to_owned()))?;
+        check_fitness(leader)?;
         let promotion = Promotion { token: rng::positive_i64().cast_unsigned(), ..found };
         let has_auth = leader.replica.read(|it| it.auth().enabled());
         if promotion.has_weak_alarm && has_auth && !request.has_stop_command {
@@ -169,6 +181,11 @@ impl<'a> Promoter<'a> {
                     "etcd stopped while the standby was not watching its alarm, which may have been disarmed: start etcd and run this command again, or add --force",
                 );
             }
+            check_fitness(self.leader).map_err(|error| {
+                Error::Blocked(format!(
+                    "{error}. The source stays fenced: run this command again, or add --abort"
+                ))
+            })?;
             self.leader.propose(Change::Commit(promotion.token)).await?;
             tracing::warn!(revision = promotion.revision, "the standby has been promoted");
         }
@@ -200,16 +217,16 @@ impl<'a> Promoter<'a> {
 
     async fn force(&self, revision: i64) -> Result<(), Error> {
         let leader = self.leader;
-        if leader.replica.record().halted.is_empty() {
-            let urls = &leader.source.urls;
-            let asked = join_all(urls.iter().map(|url| members::ask(leader, url))).await;
-            if let Some((url, (asked, _))) = urls.iter().zip(asked).find(|(_, it)| it.1) {
-                let how = asked.err().map(|error| format!(" ({error})")).unwrap_or_default();
-                return refuse(format!(
-                    "the source is not lost: {url} answers{how}. Promote without --force, or stop it first"
-                ));
-            }
+        if leader.replica.record().halted.is_empty()
+            && let Some(answer) = members::survivor(leader).await
+        {
+            return refuse(format!(
+                "the source is not lost: {answer}. Promote without --force, or stop it first"
+            ));
         }
+        check_fitness(leader)?;
+        // A store that lacks the source's users stays closed.
+        notes::save(leader).await?;
         // A standby that has stopped refuses it, and has no newer term to save.
         let _ = leader.propose(Change::Observed(leader.position())).await;
         leader.propose(Change::Force(revision)).await?;
@@ -250,6 +267,22 @@ impl<'a> Promoter<'a> {
             }
         }
     }
+}
+
+/// Refuses a standby that could take no writes as a primary, or would take anybody's.
+fn check_fitness(leader: &Leader) -> Result<(), Error> {
+    let replica = &leader.replica;
+    if !replica.has_disk_space() {
+        return refuse("the standby could take no writes, because its disk is full");
+    }
+    let bytes = replica.read(|it| it.live_bytes()) + WRITE_BYTES;
+    if let Err(error) = check::quota(replica.config(), bytes) {
+        return refuse(format!("the standby could take no writes: {error}"));
+    }
+    if notes::read(replica).is_guarded || replica.seen_demands().certificate {
+        listeners::check_clients(replica.config()).map_err(Error::Blocked)?;
+    }
+    Ok(())
 }
 
 /// Does everything that takes long while the source still takes writes. Returns with the lock for

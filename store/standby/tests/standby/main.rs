@@ -2,7 +2,9 @@
 #![allow(clippy::unwrap_used, reason = "a test may")]
 
 mod bad_input;
+mod door;
 mod follow;
+mod force;
 mod linearizable;
 mod promote;
 mod promote_etcd;

@@ -179,8 +179,8 @@ async fn of_two_standbys_only_one_takes_over() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn force_needs_a_lost_source_and_raises_the_revision() {
-    let mut old = Cluster::primary(1).await;
-    let (mut writer, relay) = (client(old.url(0)).await, Relay::start(old.url(0)).await);
+    let (mut old, relay) = behind_a_relay().await;
+    let mut writer = client(old.url(0)).await;
     let short = writer.lease_grant(8, None).await.unwrap().id();
     let (mut keeper, mut renewals) = writer.lease_keep_alive(short).await.unwrap();
     let renewing = tasks::spawn("renewals", async move {
@@ -220,8 +220,7 @@ async fn force_needs_a_lost_source_and_raises_the_revision() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_unanswered_call_does_not_show_a_lost_source() {
-    let mut old = Cluster::primary(1).await;
-    let relay = Relay::start(old.url(0)).await;
+    let (mut old, relay) = behind_a_relay().await;
     let mut new = Cluster::standby(1, &relay.url).await;
     let mut connections = relay.divert();
     let ignore_one = async {
@@ -255,10 +254,7 @@ async fn a_promotion_waits_for_a_new_seed() {
 
 /// A source that a promotion reaches only through the relay, and its standby.
 async fn relayed_source() -> (Cluster, Relay, Cluster) {
-    let mut old = Cluster::prepare(1, &[]);
-    let relay = Relay::start(old.url(0)).await;
-    old.configs[0].advertise_client_urls = vec![relay.url.clone()];
-    old.start().await;
+    let (old, relay) = behind_a_relay().await;
     let new = Cluster::standby(1, &relay.url).await;
     (old, relay, new)
 }

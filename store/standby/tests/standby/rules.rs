@@ -11,7 +11,7 @@ use kijabi_proto::etcdserverpb::PutRequest;
 use kijabi_proto::mvccpb::Event;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::promotion::Phase;
-use kijabi_proto::standby::{Begin, Install, Part, Promotion, Revisions, Seal, Stage};
+use kijabi_proto::standby::{Begin, Install, Notes, Part, Promotion, Revisions, Seal, Stage};
 use prost::Message as _;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -149,6 +149,27 @@ fn planted_faults_are_found() {
     for fault in [Fault::LiftBeforeAbort, Fault::SealBeforeFence] {
         assert!((0..SEEDS).any(|seed| run(seed, Some(fault)).is_err()), "{fault:?}");
     }
+}
+
+/// A version without notes skips their field, and sees the command before it.
+#[test]
+fn notes_leave_the_digest_of_a_version_that_skips_them() {
+    let notes = Notes { members: vec!["http://m:1".into()], is_guarded: true, lacks_users: true };
+    let change = Change::Notes(notes.clone());
+    let stand_in = Change::Halt(String::new());
+    let payload = standby::encode_entry(1, 2, change.clone());
+    assert!(payload.starts_with(&standby::encode_entry(1, 2, stand_in.clone())));
+    assert_eq!(standby::decode_entry(payload.into()).as_ref(), Some(&change));
+
+    let [old, new] = [stand_in, change].map(|change| {
+        let mut side = Side::open(Arc::default());
+        assert!(side.apply(&Change::Begin(Begin::default())));
+        side.apply(&change);
+        Side::open(side.state).machine
+    });
+    assert_eq!(old.digest_at(2).unwrap(), new.digest_at(2).unwrap());
+    assert_eq!(old.standby(), new.standby());
+    assert_eq!(new.source_notes(), Some(&Arc::new(notes)));
 }
 
 #[test]

@@ -17,6 +17,8 @@ use kijabi_test_ports::free_url;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use crate::relay::Relay;
+
 const TIMEOUT: Duration = Duration::from_secs(90);
 pub(crate) const LEARNER: &str = "etcdserver: rpc not supported for learner";
 pub(crate) const PASSWORD: &str = "secret";
@@ -74,12 +76,35 @@ pub(crate) async fn becomes_equal(copy: &str, source: &str) {
 
 /// The whole response to an HTTP GET.
 pub(crate) async fn http_get(url: &str, path: &str) -> String {
+    http(url, &format!("GET {path} HTTP/1.0\r\n\r\n")).await
+}
+
+pub(crate) async fn http_post(url: &str, path: &str, body: &str) -> String {
+    let length = body.len();
+    http(url, &format!("POST {path} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{body}")).await
+}
+
+async fn http(url: &str, request: &str) -> String {
     let address = url.trim_start_matches("http://");
     let (mut stream, mut text) =
         (tokio::net::TcpStream::connect(address).await.unwrap(), String::new());
-    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await.unwrap();
+    stream.write_all(request.as_bytes()).await.unwrap();
     stream.read_to_string(&mut text).await.unwrap();
     text
+}
+
+pub(crate) async fn dial(url: &str) -> Option<Connection> {
+    let dialer = Dialer::new(url, &TlsFiles::default(), TIMEOUT, "test").unwrap();
+    Some(Connection::new(dialer.connect().await.ok()?, Some(TIMEOUT)))
+}
+
+/// A source that advertises a relay, so that a standby reaches it in no other way.
+pub(crate) async fn behind_a_relay() -> (Cluster, Relay) {
+    let mut source = Cluster::prepare(1, &[]);
+    let relay = Relay::start(source.url(0)).await;
+    source.configs[0].advertise_client_urls = vec![relay.url.clone()];
+    source.start().await;
+    (source, relay)
 }
 
 /// Members of Kijabi that keep their ports across restarts.
@@ -162,8 +187,7 @@ impl Cluster {
     }
 
     async fn connect(&self, member: usize) -> Option<Connection> {
-        let dialer = Dialer::new(self.url(member), &TlsFiles::default(), TIMEOUT, "test").unwrap();
-        let mut connection = Connection::new(dialer.connect().await.ok()?, Some(TIMEOUT));
+        let mut connection = dial(self.url(member)).await?;
         // It fails without auth.
         let _ = connection.log_in("root", PASSWORD).await;
         Some(connection)

@@ -257,6 +257,7 @@ impl Applier {
                 current.leases_promote(inner.hooks.now_ms(), 0);
             }
             inner.machine.role().set(current.standby());
+            inner.machine.door().set(&current);
             *inner.state.write() = state;
             inner.machine.views().mark_outdated();
         }
@@ -330,6 +331,7 @@ impl Applier {
             if standby.is_some() {
                 inner.machine.role().set(machine.standby());
             }
+            inner.machine.door().set(&machine);
             (applied, machine.revision())
         };
         if let Some((before, after)) = members {

@@ -68,7 +68,7 @@ impl DecodedEntry {
     pub(super) fn is_bounded(&self) -> bool {
         if let Some(change) = self.standby.as_deref() {
             return matches!(change, Change::Revisions(it) if it.parts == 0)
-                || matches!(change, Change::Observed(_) | Change::Verified(_));
+                || matches!(change, Change::Observed(_) | Change::Verified(_) | Change::Notes(_));
         }
         self.batch.commands.iter().all(|command| command.request.as_ref().is_none_or(is_bounded))
     }

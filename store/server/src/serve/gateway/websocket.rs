@@ -23,6 +23,7 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tonic::body::Body;
 
 use super::Gateway;
+use crate::service::Connection;
 
 /// Client messages queued for the service.
 const QUEUED_MAX: usize = 4;
@@ -84,7 +85,8 @@ pub(crate) fn handle<B>(
         }
     }
     let upgrade = hyper::upgrade::on(&mut request);
-    let session = session(gateway.clone(), path.to_owned(), outgoing, upgrade);
+    let connection = request.extensions().get().copied();
+    let session = session(gateway.clone(), path.to_owned(), outgoing, connection, upgrade);
     tasks::spawn_until("websocket", shutdown.clone(), session);
     response
 }
@@ -102,7 +104,13 @@ fn bad_request(text: &'static str) -> Response<Body> {
     response
 }
 
-async fn session(gateway: Gateway, path: String, headers: HeaderMap, upgrade: OnUpgrade) {
+async fn session(
+    gateway: Gateway,
+    path: String,
+    headers: HeaderMap,
+    connection: Option<Connection>,
+    upgrade: OnUpgrade,
+) {
     let upgraded = match upgrade.await {
         Ok(upgraded) => upgraded,
         Err(error) => {
@@ -134,6 +142,9 @@ async fn session(gateway: Gateway, path: String, headers: HeaderMap, upgrade: On
     let mut request = Request::new(Body::new(StreamBody::new(ReceiverStream::new(queued))));
     *request.method_mut() = Method::POST;
     *request.headers_mut() = headers;
+    if let Some(connection) = connection {
+        request.extensions_mut().insert(connection);
+    }
     // Whichever side ends first ends the session.
     tokio::select! {
         () = reading => {}

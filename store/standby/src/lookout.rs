@@ -1,0 +1,104 @@
+//! Notices that the source has begun to demand a login, while the copy has no auth.
+//!
+//! It runs on every member and whatever else fails, so that one without a leader closes too.
+
+use std::time::Duration;
+
+use futures::future::select_ok;
+use kijabi_proto::standby::Role;
+use kijabi_server::standby::{Demands, Replica};
+use kijabi_server::status::EtcdError;
+use kijabi_source::{self as source, CALL_TIMEOUT, DIAL_TIMEOUT, Link, Source};
+use kijabi_store_client::Connection;
+use tonic::Status;
+
+use crate::{listeners, notes};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The source's log shows this name once it has auth enabled.
+const NO_USER: &str = "kijabi-standby-asks-whether-auth-is-enabled";
+
+/// Looks once, before the member serves. The source may have changed while it was down.
+pub(crate) async fn before_serving(replica: &Replica, source: &Source) {
+    replica.set_seen_demands(Demands { certificate: listeners::is_guarded(source), login: false });
+    let _ = tokio::time::timeout(DIAL_TIMEOUT, look(replica, source, &mut None)).await;
+}
+
+/// Never returns.
+pub(crate) async fn run(replica: &Replica, source: &Source) {
+    let mut link = None;
+    loop {
+        look(replica, source, &mut link).await;
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+async fn look(replica: &Replica, source: &Source, link: &mut Option<Link>) {
+    let record = replica.record();
+    let is_exposed = record.role() == Role::Standby
+        && record.cluster_id != 0
+        && !replica.read(|it| it.auth().enabled());
+    let login = if is_exposed {
+        // Without an answer, the last one holds.
+        let Ok(open) = ask(replica, source, link.take()).await else { return };
+        *link = open;
+        link.is_none()
+    } else {
+        *link = None;
+        false
+    };
+    let before = replica.seen_demands();
+    if login && !before.login {
+        tracing::warn!("the source demands a login: the standby is closed until it has the users");
+    }
+    replica.set_seen_demands(Demands { login, ..before });
+}
+
+/// Returns the connection to a member of the source that needs no login, or `None` if it does.
+async fn ask(
+    replica: &Replica,
+    source: &Source,
+    known: Option<Link>,
+) -> Result<Option<Link>, source::Error> {
+    if let Some(link) = known
+        && let Ok(open) = open_revision(source, &link).await
+    {
+        return Ok(open.map(|_| link));
+    }
+    let unnamed = notes::unnamed_members(replica, source).await;
+    let mut asking = Vec::new();
+    for url in source.urls.iter().chain(&unnamed) {
+        asking.push(Box::pin(ask_at(source, url)));
+    }
+    select_ok(asking).await.map(|(open, _others)| open)
+}
+
+async fn ask_at(source: &Source, url: &str) -> Result<Option<Link>, source::Error> {
+    let link = source.dial(url).await?;
+    Ok(open_revision(source, &link).await?.map(|_| link))
+}
+
+/// The revision of a member of the source, if that had auth disabled at or after it.
+pub(crate) async fn open_revision(
+    source: &Source,
+    link: &Link,
+) -> Result<Option<i64>, source::Error> {
+    let revision = link.open_revision().await?;
+    if revision.is_none() || source.tls.identity_files.is_none() {
+        return Ok(revision);
+    }
+    // The certificate may have been the read's login. Unlike the question for auth's status, a
+    // failed login costs no entry in etcd's log.
+    let mut connection = Connection::new(link.connection.channel(), None);
+    let logging_in = async {
+        match connection.log_in(NO_USER, "").await.map_err(|error| error.to_string()) {
+            Err(text) if text == EtcdError::AuthNotEnabled.text() => Ok(revision),
+            Err(text) => Err(Status::unknown(text)),
+            Ok(()) => Ok(None),
+        }
+    };
+    match link.within(CALL_TIMEOUT, logging_in).await {
+        Err(source::Error::Denied(_)) => Ok(None),
+        answer => answer,
+    }
+}

@@ -1,0 +1,148 @@
+//! Keeps the replicated notes on the source current: its members, and whom it refuses. Every member
+//! needs them after a restart, a later leader too, and the source may be gone by then.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Uri;
+use kijabi_common::clock;
+use kijabi_proto::standby::command::Change;
+use kijabi_proto::standby::{Notes, Role};
+use kijabi_server::standby::Replica;
+use kijabi_source::{Link, Source};
+
+use crate::check;
+use crate::error::Error;
+use crate::leader::Leader;
+
+const TEND_INTERVAL: Duration = Duration::from_secs(1);
+/// A member that ran an earlier version has skipped the notes, so they are repeated.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
+const MEMBER_URLS_MAX: usize = 256;
+
+pub(crate) fn read(replica: &Replica) -> Arc<Notes> {
+    replica.read(|machine| machine.source_notes().cloned()).unwrap_or_default()
+}
+
+/// Adds the source's latest refusals. Never returns.
+pub(crate) async fn tend(leader: &Leader) {
+    let mut repeated = clock::now();
+    loop {
+        // A failure is tried again at the next round.
+        let _ = save(leader).await;
+        if repeated.elapsed() >= REPEAT_INTERVAL {
+            repeated = clock::now();
+            let _ = repeat(leader).await;
+        }
+        tokio::time::sleep(TEND_INTERVAL).await;
+    }
+}
+
+async fn repeat(leader: &Leader) -> Result<(), Error> {
+    if leader.replica.record().role() != Role::Standby {
+        return Ok(());
+    }
+    let _noting = leader.noting.lock().await;
+    leader.replica.barrier().await?;
+    match leader.replica.read(|machine| machine.source_notes().cloned()) {
+        Some(notes) => leader.propose(Change::Notes(Arc::unwrap_or_clone(notes))).await,
+        None => Ok(()),
+    }
+}
+
+/// Saves the source's latest refusals.
+pub(crate) async fn save(leader: &Leader) -> Result<(), Error> {
+    amend(leader, |_| {}).await
+}
+
+/// Closes every member until [`users_are_current`].
+pub(crate) async fn users_have_changed(leader: &Leader) -> Result<(), Error> {
+    amend(leader, |notes| notes.lacks_users = true).await
+}
+
+/// The only way to open the members again. A source that merely answers is not enough: it may have
+/// been emptied, and say nothing about who may read the copy.
+pub(crate) async fn users_are_current(leader: &Leader) -> Result<(), Error> {
+    leader.forget_refusals();
+    amend(leader, |notes| {
+        notes.lacks_users = false;
+        notes.is_guarded = false;
+    })
+    .await
+}
+
+/// Proposes the notes with `edit` and the refusals that still hold, if that changes them.
+async fn amend(leader: &Leader, edit: impl Fn(&mut Notes)) -> Result<(), Error> {
+    let replica = &leader.replica;
+    let amended = || {
+        let record = replica.record();
+        let before = read(replica);
+        let mut notes = Notes::clone(&before);
+        edit(&mut notes);
+        let seen = replica.seen_demands();
+        let refused = leader.refusals();
+        let is_exposed = seen.login && !replica.read(|it| it.auth().enabled());
+        notes.is_guarded |= seen.certificate || refused.certificate;
+        notes.lacks_users |= record.cluster_id != 0 && (is_exposed || refused.login);
+        (record.role() == Role::Standby && notes != *before).then_some(notes)
+    };
+    let _noting = leader.noting.lock().await;
+    if amended().is_none() {
+        return Ok(());
+    }
+    // The last leader's notes may not be applied yet.
+    replica.barrier().await?;
+    match amended() {
+        Some(notes) => leader.propose(Change::Notes(notes)).await,
+        None => Ok(()),
+    }
+}
+
+/// Records the source's voters, as `link` lists them now.
+pub(crate) async fn remember_members(leader: &Leader, link: &Link) -> Result<(), Error> {
+    let voters = link.members().await?.into_iter().filter(|member| !member.is_learner);
+    let mut urls: Vec<String> = voters.flat_map(|member| member.client_ur_ls).collect();
+    // Here such a URL would mean another machine than there.
+    if urls.iter().any(|url| names_no_machine(url)) && !check::is_local(&link.url).await {
+        urls.retain(|url| !names_no_machine(url));
+    }
+    urls.sort();
+    urls.dedup();
+    urls.truncate(MEMBER_URLS_MAX);
+    amend(leader, |notes| notes.members.clone_from(&urls)).await
+}
+
+fn names_no_machine(url: &str) -> bool {
+    let uri = url.parse::<Uri>().unwrap_or_default();
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+    let is_any_machine = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
+    url.starts_with("unix") || host == "localhost" || host.parse().is_ok_and(is_any_machine)
+}
+
+/// The client URLs of the source's members that `--standby-of` does not name. A name that has been
+/// pointed at this member since is left out.
+pub(crate) async fn unnamed_members(replica: &Replica, source: &Source) -> Vec<String> {
+    let mut urls = Vec::new();
+    for url in &read(replica).members {
+        if !source.urls.contains(url) && !check::is_own(url, replica.config()).await {
+            urls.push(url.clone());
+        }
+    }
+    urls
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_that_every_machine_has_names_none() {
+        for url in ["http://localhost:2379", "https://[::1]:1", "http://0.0.0.0:1", "unix:///s"] {
+            assert!(names_no_machine(url), "{url}");
+        }
+        for url in ["http://etcd-1:2379", "https://192.0.2.1:2379", "http://[2001:db8::1]:1"] {
+            assert!(!names_no_machine(url), "{url}");
+        }
+    }
+}
