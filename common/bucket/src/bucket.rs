@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures::StreamExt as _;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::multipart::MultipartStore as _;
 use object_store::path::Path as Key;
 use object_store::{GetResult, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig};
@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
+use crate::listing;
 use crate::location::Variables;
 use crate::transport::{Hashes, Https};
 
@@ -27,10 +28,6 @@ const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 const METADATA_SERVICE: &str = "//169.254.169.254/";
 /// The part size of a multipart upload. S3 allows 10,000 parts per object.
 const PART_BYTES: usize = 8 << 20;
-/// The idle timeout while reading an object.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-const LIST_TIMEOUT: Duration = Duration::from_secs(600);
-const SILENT: &str = "the object store stopped responding";
 const RETRY: Duration = Duration::from_secs(30);
 const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRIES_MAX: usize = 4;
@@ -84,6 +81,11 @@ pub async fn abort_unfinished(journal: &Path, variables: &Variables) -> anyhow::
 pub struct Bucket {
     name: String,
     store: AmazonS3,
+    /// The same with a checksum header on each upload, which Object Lock needs and some servers
+    /// refuse.
+    with_checksums: AmazonS3,
+    /// Whether the server has asked for that header.
+    needs_checksums: Arc<AtomicBool>,
     /// Whether the server may know `If-None-Match`.
     has_conditions: Arc<AtomicBool>,
 }
@@ -110,8 +112,45 @@ impl Bucket {
                 builder = builder.with_config(key, value);
             }
         }
-        let store = builder.with_bucket_name(name).build().context("the store's settings")?;
-        Ok(Self { name: name.to_owned(), store, has_conditions: Arc::new(true.into()) })
+        let builder = builder.with_bucket_name(name);
+        let build = |builder: AmazonS3Builder| builder.build().context("the store's settings");
+        Ok(Self {
+            name: name.to_owned(),
+            store: build(builder.clone())?,
+            with_checksums: build(builder.with_checksum_algorithm(Checksum::SHA256))?,
+            needs_checksums: Arc::default(),
+            has_conditions: Arc::new(true.into()),
+        })
+    }
+
+    fn uploader(&self) -> &AmazonS3 {
+        if self.needs_checksums.load(Ordering::Relaxed) {
+            &self.with_checksums
+        } else {
+            &self.store
+        }
+    }
+
+    /// Whether an upload was refused for want of a checksum. Later ones then have one.
+    fn asks_for_checksum(&self, error: &object_store::Error) -> bool {
+        let text = error.to_string().to_lowercase();
+        let asks = text.contains("content-md5") || text.contains("x-amz-checksum");
+        self.needs_checksums.fetch_or(asks, Ordering::Relaxed);
+        asks
+    }
+
+    async fn put_whole(
+        &self,
+        key: &Key,
+        content: Bytes,
+        mode: PutMode,
+    ) -> object_store::Result<()> {
+        match self.uploader().put_opts(key, content.clone().into(), mode.clone().into()).await {
+            Err(error) if self.asks_for_checksum(&error) => {
+                self.with_checksums.put_opts(key, content.into(), mode.into()).await.map(drop)
+            }
+            sent => sent.map(drop),
+        }
     }
 
     /// Uploads a file atomically. After a failure or cancellation, pass `journal` to
@@ -149,28 +188,37 @@ impl Bucket {
         &self,
         mut from: tokio::fs::File,
         key: &str,
-        note: impl FnOnce(&str) -> anyhow::Result<()>,
+        mut note: impl FnMut(&str) -> anyhow::Result<()>,
     ) -> anyhow::Result<bool> {
         let (key, first) = (Key::parse(key)?, next_part(&mut from).await?);
         if first.len() < PART_BYTES {
-            self.store.put(&key, first.into()).await.map_err(concise)?;
+            self.put_whole(&key, first, PutMode::Overwrite).await.map_err(concise)?;
             return Ok(false);
         }
-        let id = self.store.create_multipart(&key).await.map_err(concise)?;
+        let mut store = self.uploader();
+        let mut id = store.create_multipart(&key).await.map_err(concise)?;
         note(&id)?;
-        let (mut part, mut sent) = (first, Vec::new());
+        let mut opening = store.put_part(&key, &id, 0, first.clone().into()).await;
+        if opening.as_ref().is_err_and(|it| self.asks_for_checksum(it)) {
+            // An upload names its kind of checksum when it begins.
+            let _ = timeout(ABORT_TIMEOUT, store.abort_multipart(&key, &id)).await;
+            store = &self.with_checksums;
+            id = store.create_multipart(&key).await.map_err(concise)?;
+            note(&id)?;
+            opening = store.put_part(&key, &id, 0, first.into()).await;
+        }
+        let mut sent = vec![opening.map_err(concise)?];
+        let mut part = next_part(&mut from).await?;
         while !part.is_empty() {
-            sent.push(
-                self.store.put_part(&key, &id, sent.len(), part.into()).await.map_err(concise)?,
-            );
+            sent.push(store.put_part(&key, &id, sent.len(), part.into()).await.map_err(concise)?);
             part = next_part(&mut from).await?;
         }
-        self.store.complete_multipart(&key, &id, sent).await.map_err(concise)?;
+        store.complete_multipart(&key, &id, sent).await.map_err(concise)?;
         Ok(true)
     }
 
     pub(crate) async fn replace(&self, key: &str, content: Bytes) -> anyhow::Result<()> {
-        self.store.put(&Key::parse(key)?, content.into()).await.map(drop).map_err(concise)
+        self.put_whole(&Key::parse(key)?, content, PutMode::Overwrite).await.map_err(concise)
     }
 
     /// Returns false if the object exists. Some servers ignore or refuse the condition, and there
@@ -179,10 +227,9 @@ impl Bucket {
         if self.stream(key).await?.is_some() {
             return Ok(false);
         }
-        let (path, payload) = (Key::parse(key)?, content.clone().into());
         if self.has_conditions.load(Ordering::Relaxed) {
-            match self.store.put_opts(&path, payload, PutMode::Create.into()).await {
-                Ok(_) => return Ok(true),
+            match self.put_whole(&Key::parse(key)?, content.clone(), PutMode::Create).await {
+                Ok(()) => return Ok(true),
                 Err(object_store::Error::AlreadyExists { .. }) => return Ok(false),
                 Err(error) if !lacks_conditions(&error) => return Err(concise(error)),
                 Err(_) => self.has_conditions.store(false, Ordering::Relaxed),
@@ -225,7 +272,7 @@ impl Bucket {
         let Some(found) = self.stream(key).await? else { return Ok(None) };
         let (mut parts, mut head) = (found.into_stream(), Vec::new());
         while head.len() < bytes
-            && let Some(part) = timeout(IDLE_TIMEOUT, parts.next()).await.context(SILENT)?
+            && let Some(part) = parts.next().await
         {
             head.extend_from_slice(&part.map_err(concise)?);
         }
@@ -234,10 +281,7 @@ impl Bucket {
 
     /// Names and sizes of the objects directly below a key.
     pub(crate) async fn list(&self, key: &str) -> anyhow::Result<Vec<(String, u64)>> {
-        let key = Key::parse(key)?;
-        let found = timeout(LIST_TIMEOUT, self.store.list_with_delimiter(Some(&key))).await;
-        let found = found.context(SILENT)?.map_err(concise)?.objects.into_iter();
-        Ok(found.filter_map(|it| Some((it.location.filename()?.to_owned(), it.size))).collect())
+        listing::all(&self.store, &Key::parse(key)?).await.map_err(concise)
     }
 
     pub(crate) async fn remove(&self, key: &str) -> anyhow::Result<()> {
@@ -253,7 +297,7 @@ fn lacks_conditions(error: &object_store::Error) -> bool {
 async fn copy(found: GetResult, to: &mut tokio::fs::File) -> anyhow::Result<()> {
     let bytes = found.meta.size;
     let (mut parts, mut written) = (found.into_stream(), 0);
-    while let Some(part) = timeout(IDLE_TIMEOUT, parts.next()).await.context(SILENT)? {
+    while let Some(part) = parts.next().await {
         let part = part.map_err(concise)?;
         to.write_all(&part).await?;
         written += part.len() as u64;
@@ -262,10 +306,10 @@ async fn copy(found: GetResult, to: &mut tokio::fs::File) -> anyhow::Result<()> 
     Ok(to.flush().await?)
 }
 
-async fn next_part(from: &mut tokio::fs::File) -> std::io::Result<Vec<u8>> {
+async fn next_part(from: &mut tokio::fs::File) -> std::io::Result<Bytes> {
     let mut part = Vec::new();
     from.take(PART_BYTES as u64).read_to_end(&mut part).await?;
-    Ok(part)
+    Ok(part.into())
 }
 
 /// Shortens an `object_store` error, which repeats itself and includes the response's XML.

@@ -85,6 +85,11 @@ impl Folder {
         Ok(head)
     }
 
+    /// Asks for the file itself, whatever a listing has said.
+    pub async fn has(&self, name: &str) -> anyhow::Result<bool> {
+        Ok(self.read(name, 0).await?.is_some())
+    }
+
     /// Opens a file, if it exists. An object is downloaded to a file without a name in `work_dir`.
     pub async fn fetch(&self, name: &str, work_dir: &Path) -> anyhow::Result<Option<File>> {
         let download = async |bucket: &Bucket| {

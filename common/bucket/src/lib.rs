@@ -3,7 +3,9 @@
 //! It is public only for the workspace's own crates, and is no stable interface.
 
 mod bucket;
+mod deadline;
 mod folder;
+mod listing;
 mod location;
 mod transport;
 

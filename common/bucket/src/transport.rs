@@ -5,28 +5,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryFutureExt as _;
-use http_body_util::BodyExt as _;
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
 use kijabi_dial::Dialer;
 use kijabi_net::tls::{self, Trust};
 use object_store::client::{
     CryptoProvider, DigestAlgorithm, DigestContext, HmacContext, HttpClient, HttpConnector,
-    HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody,
-    HttpService, Signer, SigningAlgorithm,
+    HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService, Signer, SigningAlgorithm,
 };
 use object_store::{ClientOptions, Error, Result};
 use ring::{digest, hmac};
 
+use crate::deadline::{self, Upload};
+use crate::listing;
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for response headers, after the request has been sent.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The slowest upload rate that the timeout allows for, in bytes per second.
-const UPLINK_MIN: usize = 16 << 10;
 
 /// An HTTPS client that trusts the system's CAs and optional extra ones.
 #[derive(Clone, Debug)]
-pub(crate) struct Https(Client<HttpsConnector<Dialer>, HttpRequestBody>);
+pub(crate) struct Https(Client<HttpsConnector<Dialer>, Upload>);
 
 impl Https {
     /// `more` is a PEM bundle of extra CAs.
@@ -49,21 +46,20 @@ impl HttpService for Https {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let agent = http::HeaderValue::from_static(concat!("kijabi/", env!("CARGO_PKG_VERSION")));
         request.headers_mut().entry(http::header::USER_AGENT).or_insert(agent);
-        let request_timeout = request_timeout(request.body().content_length());
+        let is_listing = listing::is_request(request.uri());
+        let request = request.map(Upload::new);
+        let progress = request.body().progress();
         let sent = self.0.request(request).map_err(|error| {
             let kind =
                 if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Request };
             HttpError::new(kind, std::io::Error::other(format!("{:#}", anyhow::Error::new(error))))
         });
-        let answer = tokio::time::timeout(request_timeout, sent).await;
-        let answer = answer.map_err(|late| HttpError::new(HttpErrorKind::Timeout, late))??;
-        let broken = |error| HttpError::new(HttpErrorKind::Interrupted, error);
-        Ok(answer.map(|body| HttpResponseBody::new(body.map_err(broken))))
+        let answer = progress.wait_for(sent).await??.map(deadline::download);
+        if is_listing && answer.status().is_success() {
+            return listing::checked(answer).await;
+        }
+        Ok(answer)
     }
-}
-
-fn request_timeout(body_bytes: usize) -> Duration {
-    RESPONSE_TIMEOUT + Duration::from_secs((body_bytes / UPLINK_MIN) as u64)
 }
 
 /// Hashes by ring.
@@ -127,20 +123,5 @@ impl HmacContext for HmacSha256 {
 
     fn finish(&mut self) -> Result<&[u8]> {
         Ok(hmac::Tag::as_ref(self.1.insert(self.0.clone().sign())))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_part_has_time_to_go_up_at_150_kilobits_a_second() {
-        let bytes = 8 << 20;
-        assert!(
-            request_timeout(bytes)
-                > RESPONSE_TIMEOUT + Duration::from_secs(bytes as u64 * 8 / 150_000)
-        );
-        assert_eq!(request_timeout(0), RESPONSE_TIMEOUT);
     }
 }
