@@ -26,6 +26,7 @@ pub(crate) fn backup(command: Backup) -> anyhow::Result<()> {
         Backup::Restore(args) => store::restore(&args),
         Backup::Archive(args) => store::run_archiver(args),
         Backup::Deletions(args) => store::archive::deletions(&args),
+        Backup::Drop(args) => store::archive::drop_timeline(&args),
         Backup::Hash(args) => store::hash(args),
         Backup::Cluster(args) => component::run(|stop| cluster::backup(args, stop)),
         Backup::Drill(_) => unreachable!("it runs roles, so `commands` starts it"),

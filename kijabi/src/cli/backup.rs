@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use kijabi_store::backup::flags::{Archive, Deletions, Hash, Moment, Restore, Save, Status};
+use kijabi_store::backup::flags::{
+    Archive, Deletions, DropTimeline, Hash, Moment, Restore, Save, Status,
+};
 pub(crate) use kijabi_store::backup::flags::{Export, Import};
 
 use super::machine;
@@ -20,6 +22,8 @@ pub(crate) enum Backup {
     Restore(Restore),
     /// Find the revisions of an archive that have deleted a key, or keys of a range.
     Deletions(Deletions),
+    /// Give up a timeline of an archive that has ended, whose last moment is otherwise kept for ever.
+    Drop(DropTimeline),
     /// Print the hash of the keys of a snapshot, or of running members.
     Hash(Hash),
     /// Back up a whole cluster, on a control plane machine; `kijabi recover --from-backup` and

@@ -102,6 +102,7 @@ fn used_by_backup(command: &Backup) -> Option<(&Path, Purpose)> {
         Backup::Save(_)
         | Backup::Archive(_)
         | Backup::Deletions(_)
+        | Backup::Drop(_)
         | Backup::Status(_)
         | Backup::Hash(_)
         | Backup::Drill(_) => None,

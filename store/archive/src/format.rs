@@ -3,6 +3,8 @@
 //! A segment is a magic number with the format, the SHA-256 of the rest, a length-delimited header,
 //! and an LZ4 block of length-delimited events. Fields are only ever added.
 
+use std::ops::RangeInclusive;
+
 use bytes::{Buf as _, Bytes};
 use kijabi_machine::Row;
 use kijabi_proto::mvccpb::event::EventType;
@@ -17,6 +19,8 @@ const FORMAT: u8 = 1;
 pub(crate) const HEAD_BYTES: usize = 40;
 /// Of a file, and of its events. A segment ends far sooner, unless one value is that large.
 pub(crate) const SEGMENT_BYTES_MAX: usize = 256 << 20;
+/// The name of a text that says what the files are.
+pub(crate) const NOTE: &str = "kijabi-archive.txt";
 
 /// One linearizable read of the source's revision, by the archiver's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -44,9 +48,11 @@ pub(crate) struct Header {
     /// In a chain's first segment: why the chain before it has ended.
     #[prost(string, tag = "4")]
     pub(crate) reason: String,
-    /// Files with a lower sequence number have been given up.
+    /// Files with a lower sequence number have been given up, except for those of the endings.
     #[prost(uint64, tag = "5")]
     pub(crate) horizon: u64,
+    #[prost(message, repeated, tag = "26")]
+    pub(crate) endings: Vec<Ending>,
 
     /// The last whole revision before this segment, and at its end. Later events are a beginning.
     #[prost(int64, tag = "6")]
@@ -199,16 +205,22 @@ fn checksum(file: &[u8]) -> ring::digest::Digest {
 }
 
 /// The name of a snapshot's file, which is an LZ4 frame of what `etcdctl snapshot save` writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub(crate) struct Snapshot {
     /// The segment at which a replay onto it begins.
+    #[prost(uint64, tag = "1")]
     pub(crate) sequence: u64,
     /// The time of a mark with its revision or a later one.
+    #[prost(uint64, tag = "2")]
     pub(crate) time_ms: u64,
+    #[prost(int64, tag = "3")]
     pub(crate) revision: i64,
+    #[prost(uint64, tag = "4")]
     pub(crate) timeline: u64,
+    #[prost(fixed64, tag = "5")]
     pub(crate) chain: u64,
     /// As in the header.
+    #[prost(uint64, tag = "6")]
     pub(crate) auth: u64,
 }
 
@@ -224,6 +236,38 @@ impl Snapshot {
         let (sequence, time_ms, revision) = (next()?, next()?, next()?.try_into().ok()?);
         let found =
             Self { sequence, time_ms, revision, timeline: next()?, chain: next()?, auth: next()? };
+        (found.name() == name).then_some(found)
+    }
+}
+
+/// The files that restore the last moment of a timeline that ended before the window.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct Ending {
+    #[prost(message, required, tag = "1")]
+    pub(crate) base: Snapshot,
+    /// The last segment of the snapshot's chain.
+    #[prost(uint64, tag = "2")]
+    pub(crate) end: u64,
+}
+
+impl Ending {
+    pub(crate) fn segments(&self) -> RangeInclusive<u64> {
+        self.base.sequence..=self.end
+    }
+}
+
+/// The name of a file which says that this chain's timeline needs no ending. It has the chain,
+/// because an archive that begins again uses the numbers of its timelines again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Dropped(pub(crate) u64);
+
+impl Dropped {
+    pub(crate) fn name(self) -> String {
+        format!("c{}.dropped", self.0)
+    }
+
+    pub(crate) fn of(name: &str) -> Option<Self> {
+        let found = Self(name.strip_prefix('c')?.strip_suffix(".dropped")?.parse().ok()?);
         (found.name() == name).then_some(found)
     }
 }

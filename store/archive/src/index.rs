@@ -1,36 +1,33 @@
-//! What a listing tells of an archive, and its segments in order.
+//! The files of an archive, and its segments in order.
+//!
+//! A listing is only a hint: it may be cut short or out of date. What it lacks is asked for by name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use anyhow::{Context as _, bail};
+use anyhow::{bail, ensure};
 use futures::{Stream, StreamExt as _, stream};
 use kijabi_bucket::Folder;
 
-use crate::format::{Fault, Header, SEGMENT_BYTES_MAX, Segment, Snapshot};
+use crate::format::{Dropped, Fault, NOTE, SEGMENT_BYTES_MAX, Segment, Snapshot};
 
 const READS_IN_FLIGHT_MAX: usize = 8;
 /// How far back the last readable segment is looked for.
 const DAMAGED_TAIL_MAX: usize = 1_000;
+/// How many segments a listing may lack.
+const UNLISTED_MAX: usize = 10_000;
 
 /// The files of an archive, with their sizes.
+#[derive(Clone, Default)]
 pub(crate) struct Index {
     pub(crate) segments: BTreeMap<u64, u64>,
     pub(crate) snapshots: BTreeMap<Snapshot, u64>,
+    pub(crate) dropped: BTreeSet<Dropped>,
     pub(crate) others: Vec<String>,
 }
 
 /// A segment by its sequence number, or what is wrong with it.
 pub(crate) type Read = (u64, Result<Segment, Fault>);
-
-/// An unbroken series of revisions that began with a snapshot.
-pub(crate) struct Chain {
-    /// At least one, the oldest first.
-    pub(crate) snapshots: Vec<Snapshot>,
-    /// The last segment before the next chain, and its header if that is readable and this chain's.
-    pub(crate) end: u64,
-    pub(crate) last: Option<Header>,
-}
 
 /// Whether a file's name is that of a segment or a snapshot.
 pub fn is_own(name: &str) -> bool {
@@ -48,18 +45,62 @@ pub(crate) async fn read(folder: &Folder, sequence: u64) -> anyhow::Result<Resul
     })
 }
 
+fn unlisted(folder: &Folder, name: &str) -> String {
+    format!("the listing of {} is incomplete: it lacks {name}", folder.location())
+}
+
 impl Index {
+    /// Lists the files, and makes sure that no segment follows the last one.
     pub(crate) async fn list(folder: &Folder) -> anyhow::Result<Self> {
-        let (mut segments, mut snapshots, mut others) =
-            (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        let mut index = Self::as_listed(folder).await?;
+        // A bucket lists the note after the archive's other files.
+        let lacks_note = !index.has_note() && folder.has(NOTE).await?;
+        if !lacks_note && index.add_unlisted(folder).await? == 0 {
+            return Ok(index);
+        }
+        // An archiver may have written meanwhile, and only a listing shows a new snapshot.
+        let has_note = lacks_note || index.has_note();
+        index = Self::as_listed(folder).await?;
+        ensure!(index.has_note() || !has_note, unlisted(folder, NOTE));
+        index.add_unlisted(folder).await?;
+        Ok(index)
+    }
+
+    async fn as_listed(folder: &Folder) -> anyhow::Result<Self> {
+        let mut index = Self::default();
         for (name, bytes) in folder.list().await? {
-            match (Segment::sequence_of(&name), Snapshot::of(&name)) {
-                (Some(sequence), _) => drop(segments.insert(sequence, bytes)),
-                (_, Some(snapshot)) => drop(snapshots.insert(snapshot, bytes)),
-                _ => others.push(name),
+            if let Some(sequence) = Segment::sequence_of(&name) {
+                index.segments.insert(sequence, bytes);
+            } else if let Some(snapshot) = Snapshot::of(&name) {
+                index.snapshots.insert(snapshot, bytes);
+            } else if let Some(dropped) = Dropped::of(&name) {
+                index.dropped.insert(dropped);
+            } else {
+                index.others.push(name);
             }
         }
-        Ok(Self { segments, snapshots, others })
+        Ok(index)
+    }
+
+    fn has_note(&self) -> bool {
+        self.others.iter().any(|it| it == NOTE)
+    }
+
+    /// Asks for the segment after each unbroken run of them. Returns how many it has found.
+    async fn add_unlisted(&mut self, folder: &Folder) -> anyhow::Result<usize> {
+        let after = self.segments.keys().map(|it| it + 1);
+        let mut wanted: Vec<u64> = after.filter(|it| !self.segments.contains_key(it)).collect();
+        wanted.extend(self.segments.is_empty().then_some(1));
+        let mut found = 0;
+        while let Some(sequence) = wanted.pop() {
+            let name = Segment::name(sequence);
+            let Some(file) = folder.read(&name, SEGMENT_BYTES_MAX).await? else { continue };
+            found += 1;
+            ensure!(found <= UNLISTED_MAX, unlisted(folder, &name));
+            self.segments.insert(sequence, file.len() as u64);
+            wanted.extend(Some(sequence + 1).filter(|it| !self.segments.contains_key(it)));
+        }
+        Ok(found)
     }
 
     /// The highest sequence number of a segment; 0 for none.
@@ -77,15 +118,6 @@ impl Index {
         Ok(None)
     }
 
-    /// The sequence numbers that a reader has to look at.
-    pub(crate) async fn kept(&self, folder: &Folder) -> anyhow::Result<RangeInclusive<u64>> {
-        let first = self.segments.keys().next();
-        let first =
-            first.with_context(|| format!("{} has no segment of an archive", folder.location()))?;
-        Ok(self.tail(folder).await?.map_or(*first, |it| it.header.horizon).min(self.end())
-            ..=self.end())
-    }
-
     /// Reads the segments of a range. Of several missing ones in a row, it has only the first.
     pub(crate) fn stream<'a>(
         &self,
@@ -93,36 +125,15 @@ impl Index {
         range: RangeInclusive<u64>,
     ) -> impl Stream<Item = anyhow::Result<Read>> + Unpin + use<'a> {
         let listed = self.segments.keys().flat_map(|it| [*it, it + 1]).chain([*range.start()]);
-        let sequences: BTreeSet<u64> = listed.filter(|it| range.contains(it)).collect();
-        let one = move |sequence| async move { Ok((sequence, read(folder, sequence).await?)) };
+        let within = listed.filter(|it| range.contains(it));
+        let sequences: BTreeMap<u64, bool> =
+            within.map(|it| (it, self.segments.contains_key(&it))).collect();
+        let one = move |(sequence, is_listed): (u64, bool)| async move {
+            let segment = read(folder, sequence).await?;
+            // Otherwise those after it might be passed over.
+            ensure!(is_listed || segment.is_err(), unlisted(folder, &Segment::name(sequence)));
+            Ok((sequence, segment))
+        };
         stream::iter(sequences).map(one).buffered(READS_IN_FLIGHT_MAX)
-    }
-
-    /// The kept chains in their order. A snapshot whose archiver did not get to write the next
-    /// segment belongs to none.
-    pub(crate) async fn chains(&self, folder: &Folder) -> anyhow::Result<Vec<Chain>> {
-        let (kept, mut chains) = (self.kept(folder).await?, Vec::<Chain>::new());
-        for snapshot in self.snapshots.keys().filter(|it| it.sequence >= *kept.start()) {
-            if let Some(chain) =
-                chains.iter_mut().find(|it| it.snapshots[0].chain == snapshot.chain)
-            {
-                chain.snapshots.push(*snapshot);
-            } else if kept.contains(&snapshot.sequence)
-                && !read(folder, snapshot.sequence)
-                    .await?
-                    .is_ok_and(|it| it.header.chain != snapshot.chain)
-            {
-                chains
-                    .last_mut()
-                    .into_iter()
-                    .for_each(|it| it.end = snapshot.sequence.saturating_sub(1));
-                chains.push(Chain { snapshots: vec![*snapshot], end: *kept.end(), last: None });
-            }
-        }
-        for chain in &mut chains {
-            let last = read(folder, chain.end).await?.ok().map(|it| it.header);
-            chain.last = last.filter(|it| it.chain == chain.snapshots[0].chain);
-        }
-        Ok(chains)
     }
 }

@@ -6,14 +6,16 @@
 
 mod format;
 mod index;
+mod kept;
 mod read;
 mod snapshot;
 mod write;
 
 pub use self::format::time;
 pub use self::index::is_own;
+pub use self::read::advice::Advice;
 pub use self::read::deletions::{Deletion, Deletions, deletions};
 pub use self::read::moment::Target;
 pub use self::read::restore::{Request, Restored, restore};
 pub use self::read::verify::{Moment, Report, Span, verify};
-pub use self::write::{Archiver, Attach, Metrics, Options, probe};
+pub use self::write::{Archiver, Attach, Metrics, Options, drop_timeline, probe};

@@ -64,6 +64,8 @@ enum Backup {
     Restore(flags::Restore),
     /// Find the revisions of an archive that have deleted a key, or keys of a range.
     Deletions(flags::Deletions),
+    /// Give up a timeline of an archive that has ended, whose last moment is otherwise kept for ever.
+    Drop(flags::DropTimeline),
     /// Print the hash of the keys of a snapshot, or of running members.
     Hash(flags::Hash),
 }
@@ -111,6 +113,7 @@ fn run(cli: Cli, version: &str) -> anyhow::Result<()> {
         Command::Backup(Backup::Save(args)) => backup::save(&args),
         Command::Backup(Backup::Archive(args)) => backup::run_archiver(args),
         Command::Backup(Backup::Deletions(args)) => backup::archive::deletions(&args),
+        Command::Backup(Backup::Drop(args)) => backup::archive::drop_timeline(&args),
         Command::Backup(Backup::Status(args)) => backup::status(&args),
         Command::Backup(Backup::Restore(args)) => backup::restore(&args),
         Command::Backup(Backup::Hash(args)) => backup::hash(args),

@@ -6,13 +6,38 @@ import hashlib
 import hmac
 import re
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qsl
 
 import pytest
 
 ENTRY = "<Contents><Key>{}</Key><Size>{}</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
+
+
+class Objects(dict[str, bytes]):
+    """The objects by key, and how the server behaves."""
+
+    def __init__(self) -> None:
+        self.page_keys = 1000
+        self.listings = 0
+        # Gets each page of a listing, and returns what is sent instead.
+        self.spoil: Callable[[str], str] = lambda page: page
+        # The next reply with this method and status ends after its headers.
+        self.stall: tuple[str, int] | None = None
+        # As Object Lock does, or as a server that does not know them.
+        self.needs_checksums = False
+        self.refuses_checksums = False
+
+    def page(self, query: dict[str, str]) -> str:
+        after = query.get("continuation-token", "")
+        self.listings += not after
+        found = sorted(it for it in list(self) if it.startswith(query.get("prefix", "")) and it > after)
+        keys, more = found[: self.page_keys], "<IsTruncated>false</IsTruncated>"
+        if keys != found:
+            more = f"<IsTruncated>true</IsTruncated><NextContinuationToken>{keys[-1]}</NextContinuationToken>"
+        entries = "".join(ENTRY.format(it, len(self.get(it, b""))) for it in keys)
+        return self.spoil(f"<ListBucketResult>{more}{entries}</ListBucketResult>")
 
 
 def _is_signed(request: BaseHTTPRequestHandler, body: bytes) -> bool:
@@ -34,9 +59,9 @@ def _is_signed(request: BaseHTTPRequestHandler, body: bytes) -> bool:
 
 
 @contextlib.contextmanager
-def bucket(address: str) -> Iterator[dict[str, bytes]]:
+def bucket(address: str) -> Iterator[Objects]:
     """Yields the objects by key. Meanwhile this process has the variables that lead a client there."""
-    objects: dict[str, bytes] = {}
+    objects, ended = Objects(), threading.Event()
     parts: dict[str, dict[int, bytes]] = collections.defaultdict(dict)
 
     class Handler(BaseHTTPRequestHandler):
@@ -47,13 +72,17 @@ def bucket(address: str) -> Iterator[dict[str, bytes]]:
             reply = b"<Result><UploadId>1</UploadId><ETag>1</ETag></Result>"
             if not _is_signed(self, body):
                 return self.send_error(403)
+            has_checksum = "x-amz-checksum-sha256" in self.headers
+            if has_checksum and objects.refuses_checksums:
+                return self.reply(400, b"<Error><Code>InvalidArgument</Code></Error>")
+            if self.command == "PUT" and objects.needs_checksums and not has_checksum:
+                return self.reply(400, b"<Error><Message>Content-MD5 is required</Message></Error>")
             if not key:
-                found = [it for it in sorted(objects) if it.startswith(query.get("prefix", ""))]
-                reply = f"<List>{''.join(ENTRY.format(it, len(objects[it])) for it in found)}</List>".encode()
+                reply = objects.page(query).encode()
             elif self.command == "GET":
-                if key not in objects:
-                    return self.send_error(404)
-                reply = objects[key]
+                if (found := objects.get(key)) is None:
+                    return self.reply(404, b"<Error><Code>NoSuchKey</Code></Error>")
+                reply = found
             elif self.command == "DELETE":
                 objects.pop(key, None)
             elif "partNumber" in query:
@@ -62,11 +91,19 @@ def bucket(address: str) -> Iterator[dict[str, bytes]]:
                 objects[key] = b"".join(part for _, part in sorted(parts.pop(key).items()))
             elif self.command == "PUT":
                 objects[key] = body
-            self.send_response(200)
+            self.reply(200, reply)
+
+        def reply(self, status: int, body: bytes) -> None:
+            self.send_response(status)
             self.send_header("ETag", "1")
-            self.send_header("Content-Length", str(len(reply)))
+            self.send_header("Content-Length", str(len(body)))
             self.end_headers()
-            self.wfile.write(reply)
+            if objects.stall == (self.command, status):
+                objects.stall = None
+                ended.wait()
+            # A client that only asks whether an object exists does not read it.
+            with contextlib.suppress(ConnectionError):
+                self.wfile.write(body)
 
         do_GET = do_PUT = do_POST = do_DELETE = answer
 
@@ -78,4 +115,5 @@ def bucket(address: str) -> Iterator[dict[str, bytes]]:
         try:
             yield objects
         finally:
+            ended.set()
             server.shutdown()

@@ -66,6 +66,8 @@ def test_it_is_one_setting_and_its_failure_shows_in_the_status(cluster, master):
     assert words(master) == ["kept"]
     settled(place, 2)
     assert "timeline 2" in master.run(f"kijabi backup status {place}")
+    assert "give --timeline" in master.attempt(f"kijabi recover --force --from-backup {place}")[1]
+    assert words(master) == ["kept"]
 
     place.rename(place.with_name("moved"))
     place.write_text("no directory")

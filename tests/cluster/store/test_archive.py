@@ -5,6 +5,7 @@
 import contextlib
 import json
 import random
+import re
 import shutil
 
 import pytest
@@ -127,6 +128,22 @@ def test_a_mistaken_deletion_is_found_and_etcd_restores_the_moment_before(server
     assert "need an archive" in refusal(servers, file, "--to-revision=1")
 
 
+def test_the_advised_revision_has_the_deleted_keys(servers, source, place):
+    archiver = Archiver(source, place)
+    archiver.reaches(1)
+    for number in range(5):
+        put(source, f"/app/{number}", "value")
+    before = dump(source)
+    for number in range(5):
+        source.call("kv/deleterange", key=encoded(f"/app/{number}"))
+        put(source, "/app/lock")
+        source.call("kv/deleterange", key=encoded("/app/lock"))
+    archiver.stop()
+    said = attempt("kijabi", "backup", "deletions", place, "/app/", "--prefix")[1]
+    [advice] = re.findall("to restore 5 keys .*: (.*)", said)
+    assert said.count("--to-revision") == 1 and restored(servers, place, *advice.split()) == before
+
+
 def test_by_default_a_restore_raises_the_revision(servers, source, place):
     archiver, member = Archiver(source, place), Member(servers, "heir")
     archiver.reaches(1)
@@ -204,7 +221,9 @@ def test_a_restored_source_begins_a_timeline_even_if_it_has_gone_further(servers
     archiver.start()
     archiver.reaches(last)
     assert spans(place) == [(1, 1, 3), (2, last, last)]
-    assert restored(servers, place) == dump(source) and restored(servers, place, "--timeline=1") == old
+    assert "give --timeline" in refusal(servers, place)
+    assert restored(servers, place, "--timeline=2") == dump(source)
+    assert restored(servers, place, "--timeline=1") == old
 
 
 def test_a_lease_id_that_is_granted_again_gets_the_longer_ttl(servers, source, place):

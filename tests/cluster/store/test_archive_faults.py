@@ -224,7 +224,7 @@ def test_snapshots_that_have_lost_their_segments_stay(servers, source, place, ke
     archiver.reaches(put(source, "d"))
     archiver.reaches(put(source, "e"))
     assert len(snapshots(place)) == 3 and status(place, 1)["faults"]
-    assert restored(servers, place) == dump(source)
+    assert restored(servers, place, f"--timeline={spans(place, 1)[-1][0]}") == dump(source)
 
 
 def test_a_stopping_archiver_writes_a_backlog_or_fails(servers, source, place):

@@ -1,19 +1,23 @@
 //! Finds the revisions at which keys were deleted.
 
 use bytes::Bytes;
-use futures::TryStreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kijabi_bucket::Folder;
 use kijabi_machine::KeyRange;
 
-use super::Replay;
-use crate::format::{Mark, Segment, row_of};
+use super::advice::{self, Advice, Adviser};
+use super::{Replay, kubernetes};
+use crate::format::{Header, Mark, Segment, row_of};
 use crate::index::Index;
+use crate::kept::Kept;
 
 /// The result of a search.
 #[derive(Debug, Default)]
 pub struct Deletions {
     /// In the archive's order.
     pub found: Vec<Deletion>,
+    /// The revisions that have the most of the deleted keys, the best one last.
+    pub advice: Vec<Advice>,
     /// The revisions that the archiver could not get.
     pub gaps: Vec<String>,
     /// The segments that could not be searched.
@@ -38,7 +42,10 @@ pub struct Deletion {
 /// Searches all segments. `key` and `range_end` are as in a request.
 pub async fn deletions(folder: &Folder, key: &[u8], range_end: &[u8]) -> anyhow::Result<Deletions> {
     let (index, range) = (Index::list(folder).await?, KeyRange::of(key, range_end));
-    let mut segments = index.stream(folder, index.kept(folder).await?);
+    let kept = Kept::read(&index, folder).await?;
+    let chains = kept.chains(&index, folder).await?;
+    let mut segments = stream::iter(kept.ranges()).flat_map(|it| index.stream(folder, it));
+    let mut advisers: Vec<Adviser> = Vec::new();
     let (mut result, mut replay, mut before) =
         (Deletions::default(), Replay::default(), Mark::default());
     // Those from here on have no later mark yet.
@@ -62,25 +69,26 @@ pub async fn deletions(folder: &Folder, key: &[u8], range_end: &[u8]) -> anyhow:
                 header.timeline,
                 header.reason
             ));
+        }
+        if advisers.last().is_none_or(|it| it.chain != header.chain) {
+            advisers.push(Adviser::new(header.chain, &chains));
+            replay = Replay::default();
             undated = found.len();
         }
+        let adviser = advisers.last_mut().expect("there is one for this chain");
         replay.visit(&segment, |event, sub| {
             let (row, record) = row_of(event, sub);
-            if !row.tombstone || !range.contains(&record.key) {
+            let is_wanted = range.contains(&record.key);
+            if !is_wanted && !record.key.starts_with(kubernetes::NAMESPACES) {
                 return Ok(());
             }
-            let (timeline, revision) = (header.timeline, row.main);
-            match found.last_mut().filter(|it| (it.timeline, it.revision) == (timeline, revision)) {
-                Some(last) => last.keys += 1,
-                None => {
-                    let earlier =
-                        header.marks.iter().rfind(|it| it.revision < revision).unwrap_or(&before);
-                    let (between_ms, first_key) = (
-                        (earlier.asked_ms, header.written_ms),
-                        Bytes::copy_from_slice(&record.key),
-                    );
-                    found.push(Deletion { timeline, revision, between_ms, keys: 1, first_key });
-                }
+            if !row.tombstone {
+                adviser.put(&record);
+            } else if is_wanted {
+                adviser.delete(&record.key, row.main, header);
+                count(found, &record.key, row.main, header, before);
+            } else {
+                adviser.forget(&record.key, row.main);
             }
             Ok(())
         })?;
@@ -92,5 +100,20 @@ pub async fn deletions(folder: &Folder, key: &[u8], range_end: &[u8]) -> anyhow:
         }
         before = header.until;
     }
+    result.advice = advice::best(advisers);
     Ok(result)
+}
+
+/// Adds a key that a revision of this segment has deleted. `before` is the last mark before it.
+fn count(found: &mut Vec<Deletion>, key: &[u8], revision: i64, header: &Header, before: Mark) {
+    let timeline = header.timeline;
+    match found.last_mut().filter(|it| (it.timeline, it.revision) == (timeline, revision)) {
+        Some(last) => last.keys += 1,
+        None => {
+            let earlier = header.marks.iter().rfind(|it| it.revision < revision).unwrap_or(&before);
+            let between_ms = (earlier.asked_ms, header.written_ms);
+            let first_key = Bytes::copy_from_slice(key);
+            found.push(Deletion { timeline, revision, between_ms, keys: 1, first_key });
+        }
+    }
 }

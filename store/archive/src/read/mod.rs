@@ -1,7 +1,9 @@
 //! Reads an archive. Nothing here writes to it, so it may be in use meanwhile.
 
+pub(crate) mod advice;
 mod database;
 pub(crate) mod deletions;
+mod kubernetes;
 pub(crate) mod moment;
 pub(crate) mod restore;
 pub(crate) mod verify;

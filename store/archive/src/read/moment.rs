@@ -8,7 +8,7 @@ use std::fmt;
 use anyhow::{bail, ensure};
 
 use crate::format::{Header, Mark, Snapshot, time};
-use crate::index::Chain;
+use crate::kept::{Chain, describe};
 
 /// A time is refused if it may lack the writes of more than this.
 pub(super) const INEXACT_MS_MAX: u64 = 5_000;
@@ -46,7 +46,6 @@ impl Target {
 
     /// The chain that has the moment. If a clock was set back, the later one counts.
     pub(super) fn chain(self, chains: &[Chain], timeline: Option<u64>) -> anyhow::Result<&Chain> {
-        let timeline_of = |chain: &Chain| chain.snapshots[0].timeline;
         let reaches = |at: usize| match (self, &chains[at].last, chains.get(at + 1)) {
             (Self::Revision(revision), Some(last), _) => revision <= last.revision,
             (Self::Time(ms), Some(last), _) => ms <= last.until.answered_ms,
@@ -57,30 +56,25 @@ impl Target {
         let mut found: Vec<&Chain> =
             (0..chains.len()).filter(|at| reaches(*at)).map(|at| &chains[at]).collect();
         found.retain(|it| {
-            self.is_after(&it.snapshots[0])
-                && timeline.is_none_or(|wanted| wanted == timeline_of(it))
+            self.is_after(&it.snapshots[0]) && timeline.is_none_or(|wanted| wanted == it.timeline())
         });
-        let Some(last) = found.last() else {
-            let all = chains.iter().map(describe).collect::<Vec<_>>();
-            ensure!(!all.is_empty(), "the archive has no snapshot");
+        let Some(&last) = found.last() else {
+            ensure!(!chains.is_empty(), "the archive has no snapshot");
             let within = timeline.map(|it| format!(" in timeline {it}")).unwrap_or_default();
-            bail!("the archive does not have {self}{within}. It has: {}", all.join("; "));
+            bail!("the archive does not have {self}{within}. It has: {}", describe(chains));
         };
-        if self != Self::Last && found.iter().any(|it| timeline_of(it) != timeline_of(last)) {
-            let all: Vec<_> = found.into_iter().map(describe).collect();
-            bail!("several timelines have {self}, so give --timeline: {}", all.join("; "));
+        // The last timeline may be an emptied store, or the abandoned side of a split cluster.
+        found.retain(|it| self != Self::Last || !it.is_dropped);
+        if found.iter().all(|it| it.timeline() == last.timeline()) {
+            return Ok(last);
         }
-        Ok(last)
+        let all = describe(found);
+        ensure!(self == Self::Last, "several timelines have {self}, so give --timeline: {all}");
+        bail!(
+            "the store was restored, emptied or replaced, so give --timeline, or give up the earlier \
+             ones with `kijabi backup drop`: {all}"
+        )
     }
-}
-
-fn describe(chain: &Chain) -> String {
-    let Snapshot { timeline, revision, time_ms, .. } = chain.snapshots[0];
-    // The first mark is asked for before the snapshot is complete.
-    let end = chain.last.as_ref().map(|it| (it.revision, time(it.until.asked_ms.max(time_ms))));
-    let end = end.map(|(revision, time)| format!("{revision} ({time})"));
-    let end = end.unwrap_or_else(|| "a damaged segment".to_owned());
-    format!("timeline {timeline} from revision {revision} ({}) to {end}", time(time_ms))
 }
 
 /// How far the segments after a snapshot have got towards a target.
@@ -167,18 +161,6 @@ impl Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_range_of_times_does_not_end_before_it_begins() {
-        let base =
-            Snapshot { sequence: 1, time_ms: 2_000, revision: 5, timeline: 1, chain: 1, auth: 0 };
-        for (asked_ms, end) in [(1_000, "02.000Z)"), (3_000, "03.000Z)")] {
-            let until = Mark { asked_ms, answered_ms: asked_ms, revision: 5 };
-            let last = Some(Header { revision: 5, until, ..Header::default() });
-            let text = describe(&Chain { snapshots: vec![base], end: 1, last });
-            assert!(text.ends_with(end), "{text}");
-        }
-    }
 
     #[test]
     fn a_time_resolves_to_a_revision_without_later_writes_or_is_refused() {

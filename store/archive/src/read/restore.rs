@@ -14,7 +14,8 @@ use kijabi_common::tasks;
 use super::database::Plan;
 use super::moment::{Progress, Target};
 use crate::format::{AUTH_BY_NAMES, Fault, Segment, Snapshot, time};
-use crate::index::{Chain, Index};
+use crate::index::Index;
+use crate::kept::{Chain, Kept};
 use crate::snapshot::{self, work_file};
 
 /// What to restore.
@@ -22,7 +23,7 @@ use crate::snapshot::{self, work_file};
 pub struct Request {
     /// The moment.
     pub target: Target,
-    /// Needed only if several timelines have that moment.
+    /// Needed if several timelines have that moment. Each has a last one, unless it was dropped.
     pub timeline: Option<u64>,
     /// Whether it gets the old revisions that the source still had. Otherwise it is compacted.
     pub keeps_history: bool,
@@ -67,15 +68,10 @@ pub async fn restore(
     to: File,
 ) -> anyhow::Result<Restored> {
     let index = Index::list(folder).await?;
-    let (chains, mut warnings) = (index.chains(folder).await?, Vec::new());
+    let chains = Kept::read(&index, folder).await?.chains(&index, folder).await?;
     let chain = request.target.chain(&chains, request.timeline)?;
-    let timeline = chain.snapshots[0].timeline;
-    if request.target == Target::Last
-        && request.timeline.is_none()
-        && chains[0].snapshots[0].timeline != timeline
-    {
-        warnings.push(format!("this is timeline {timeline}; earlier ones have the store before it was restored or replaced, or the other side of a split cluster"));
-    }
+    let timeline = chain.timeline();
+    let mut warnings = Vec::new();
     for base in chain.snapshots.iter().rev().filter(|it| request.target.is_after(it)) {
         let fetched = fetch(folder, &index, chain, base, request.target, work_dir).await?;
         let (revision, since_ms, until_ms) = fetched.progress.resolve()?;

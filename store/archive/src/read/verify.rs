@@ -1,6 +1,7 @@
 //! Reads a whole archive, and tells which moments it can restore.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use futures::TryStreamExt as _;
@@ -10,6 +11,7 @@ use serde::{Serialize, Serializer};
 use super::moment::INEXACT_MS_MAX;
 use crate::format::{Header, Mark, Segment, Snapshot, time};
 use crate::index::Index;
+use crate::kept::Kept;
 use crate::snapshot;
 
 /// The state of an archive.
@@ -19,6 +21,8 @@ pub struct Report {
     pub spans: Vec<Span>,
     /// What the archiver could not get: revisions between two spans, and times within one.
     pub gaps: Vec<String>,
+    /// The timelines that have ended, and whose last moments stay until they are dropped.
+    pub ended: BTreeSet<u64>,
     /// The files that are missing or damaged.
     pub faults: Vec<String>,
     /// How many are kept.
@@ -69,7 +73,7 @@ struct Walk<'a> {
 /// Checks every file. An object that is a snapshot passes through `work_dir`.
 pub async fn verify(folder: &Folder, work_dir: &Path) -> anyhow::Result<Report> {
     let index = Index::list(folder).await?;
-    let kept = index.kept(folder).await?;
+    let kept = Kept::read(&index, folder).await?;
     let mut walk = Walk {
         folder,
         report: Report::default(),
@@ -77,11 +81,14 @@ pub async fn verify(folder: &Folder, work_dir: &Path) -> anyhow::Result<Report> 
         open: None,
         is_explained: false,
     };
-    let snapshots: BTreeSet<_> =
-        index.chains(folder).await?.into_iter().flat_map(|it| it.snapshots).collect();
+    let chains = kept.chains(&index, folder).await?;
+    let last = chains.last().map(|it| it.timeline());
+    let ended = chains.iter().filter(|it| !it.is_dropped && Some(it.timeline()) != last);
+    walk.report.ended = ended.map(|it| it.timeline()).collect();
+    let snapshots: BTreeSet<_> = chains.into_iter().flat_map(|it| it.snapshots).collect();
     for base in snapshots {
-        (walk.report.snapshots, walk.report.bytes) =
-            (walk.report.snapshots + 1, walk.report.bytes + index.snapshots[&base]);
+        walk.report.snapshots += 1;
+        walk.report.bytes += index.snapshots.get(&base).unwrap_or(&0);
         match snapshot::unpack(folder, &base, work_dir, std::io::sink()).await? {
             Ok(()) => walk.bases.push(base),
             Err(fault) => {
@@ -91,31 +98,47 @@ pub async fn verify(folder: &Folder, work_dir: &Path) -> anyhow::Result<Report> 
             }
         }
     }
-    let mut segments = index.stream(folder, kept.clone());
-    while let Some((sequence, read)) = segments.try_next().await? {
-        match read {
-            Ok(segment) => {
-                segment.visit(|_| Ok(()))?;
-                (walk.report.segments, walk.report.bytes) =
-                    (walk.report.segments + 1, walk.report.bytes + segment.file.len() as u64);
-                walk.segment(&segment.header);
-            }
-            Err(fault) => walk.fault(sequence, &fault.to_string()),
-        }
+    for range in kept.ranges() {
+        walk.range(&index, range).await?;
     }
-    if walk.bases.iter().any(|it| it.sequence > *kept.end()) {
-        walk.fault(kept.end() + 1, "is missing");
+    if walk.bases.iter().any(|it| it.sequence > index.end()) {
+        walk.fault(index.end() + 1, "is missing");
     }
-    // What an archiver has pruned meanwhile is not missing.
-    if !walk.report.faults.is_empty()
-        && Index::list(folder).await?.kept(folder).await?.start() > kept.start()
-    {
-        anyhow::bail!("the archive was pruned while it was read: try again");
+    // What was pruned or dropped meanwhile is not missing.
+    if !walk.report.faults.is_empty() {
+        let now = Kept::read(&Index::list(folder).await?, folder).await?;
+        anyhow::ensure!(
+            now.window.start() <= kept.window.start() && now.endings == kept.endings,
+            "the archive was pruned while it was read: try again"
+        );
     }
     Ok(walk.report)
 }
 
 impl Walk<'_> {
+    async fn range(&mut self, index: &Index, range: RangeInclusive<u64>) -> anyhow::Result<()> {
+        let first = *range.start();
+        self.open = None;
+        self.is_explained = false;
+        let mut segments = index.stream(self.folder, range);
+        while let Some((sequence, read)) = segments.try_next().await? {
+            match read {
+                Ok(segment) => {
+                    segment.visit(|_| Ok(()))?;
+                    self.report.segments += 1;
+                    self.report.bytes += segment.file.len() as u64;
+                    // What came just before the first segment is pruned.
+                    if sequence > first {
+                        self.gap(&segment.header.reason);
+                    }
+                    self.segment(&segment.header);
+                }
+                Err(fault) => self.fault(sequence, &fault.to_string()),
+            }
+        }
+        Ok(())
+    }
+
     fn fault(&mut self, sequence: u64, what: &str) {
         if self.open.is_none()
             && let Some(base) = self.bases.iter().find(|it| it.sequence == sequence).copied()
@@ -143,15 +166,18 @@ impl Walk<'_> {
         (self.open, self.is_explained) = (Some((base.chain, mark)), false);
     }
 
-    fn segment(&mut self, header: &Header) {
-        if let Some(last) = self.report.spans.last().filter(|_| !header.reason.is_empty()) {
-            let (Moment { revision, time_ms }, reason) = (last.to, &header.reason);
+    fn gap(&mut self, reason: &str) {
+        if let Some(last) = self.report.spans.last().filter(|_| !reason.is_empty()) {
+            let Moment { revision, time_ms } = last.to;
             self.report.gaps.push(format!(
                 "after revision {revision} of timeline {}, at {}: {reason}",
                 last.timeline,
                 time(time_ms)
             ));
         }
+    }
+
+    fn segment(&mut self, header: &Header) {
         let reached = self.report.spans.last().map_or(0, |it| it.to.revision);
         match self.open {
             Some((chain, _)) if chain != header.chain => self.open = None,

@@ -206,10 +206,7 @@ impl Follower<'_> {
     async fn write(&mut self) -> anyhow::Result<bool> {
         self.attach().await?;
         let (archiver, header) = (self.archiver, &mut self.draft.header);
-        let (chain, horizon) = *archiver.horizon.lock();
-        if chain == header.chain {
-            header.horizon = header.horizon.max(horizon);
-        }
+        archiver.horizon.lock().apply(header);
         header.stamp(clock::wall_ms() + 1, archiver.interval().as_millis() as u64);
         header.writer = archiver.identity;
         header.keep_ms = archiver.options.keep.map_or(header.keep_ms, |it| it.as_millis() as u64);
@@ -229,6 +226,7 @@ impl Follower<'_> {
         {
             return Ok(false);
         }
+        archiver.files.note_segment(sequence, file.len());
         self.bytes += file.len() as u64;
         let header = Arc::new(self.draft.header.clone());
         archiver.metrics.succeed(&header);

@@ -13,6 +13,10 @@ use prometheus::{Gauge, IntGauge, Registry};
 use crate::format::{Header, time};
 
 const INTERVAL: Duration = Duration::from_millis(250);
+/// A shorter lag is not logged, whatever the archiver was told to allow.
+const LOGGED_LAG_MIN: Duration = Duration::from_secs(2);
+/// How often it is logged while it lasts.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The parts of an archiver that fail on their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -130,11 +134,23 @@ impl Metrics {
         self.failing.set((!problems.is_empty()).into());
     }
 
-    pub(super) async fn update(&self) -> Infallible {
+    /// Keeps the lag current, and logs when the archive falls behind, since a hanging destination or
+    /// a slow one causes no failure.
+    pub(super) async fn update(&self, max_lag: Duration) -> Infallible {
+        // An archiver that waits learns of the other one's segments an interval or two later.
+        let limit = (max_lag * 2).max(LOGGED_LAG_MIN);
         let mut ticks = clock::every(INTERVAL);
+        let mut warned: Option<clock::Instant> = None;
         loop {
             ticks.tick().await;
-            self.lag.set(self.lag().as_secs_f64());
+            let lag = self.lag();
+            self.lag.set(lag.as_secs_f64());
+            if lag > limit && warned.is_none_or(|it| it.elapsed() >= LOG_INTERVAL) {
+                tracing::warn!(seconds = lag.as_secs(), "the archive is behind its source");
+                warned = Some(clock::now());
+            } else if lag <= max_lag && warned.take().is_some() {
+                tracing::info!("the archive has caught up");
+            }
         }
     }
 }

@@ -4,9 +4,12 @@
 //! Segments are numbered, and each is created only if its name is free. So of several archivers one
 //! writes, and the others wait until it has fallen silent.
 
+mod checked;
 mod draft;
+mod files;
 mod follow;
 mod metrics;
+mod prune;
 mod resume;
 mod upkeep;
 
@@ -28,11 +31,14 @@ use kijabi_store_flags::StoreFlags;
 use parking_lot::Mutex;
 
 use self::draft::Draft;
+use self::files::Files;
 use self::follow::End;
 pub use self::metrics::Metrics;
 use self::metrics::Task;
+use self::prune::Horizon;
+pub use self::prune::drop_timeline;
 use self::resume::Break;
-use crate::format::{Fault, Header, Snapshot};
+use crate::format::{Fault, Header, NOTE, Snapshot};
 use crate::index::{self, Index};
 use crate::snapshot;
 
@@ -44,8 +50,7 @@ const SNAPSHOT_AGAIN: Backoff =
 const STEADY: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// It is written before each snapshot, so that a dead destination costs the source none.
-const NOTE: (&str, &str) =
-    ("kijabi-archive.txt", "An archive of an etcd v3 store. `kijabi backup status` reads it.\n");
+const NOTE_TEXT: &str = "An archive of an etcd v3 store. `kijabi backup status` reads it.\n";
 
 /// Gives what a restore needs besides the store's data. It may block.
 pub type Attach = Arc<dyn Fn() -> anyhow::Result<Vec<u8>> + Send + Sync>;
@@ -67,14 +72,14 @@ pub struct Options {
 /// Keeps an archive current.
 pub struct Archiver {
     folder: Folder,
+    files: Files,
     options: Options,
     metrics: Metrics,
     /// As [`Header::writer`].
     identity: u64,
     /// The last segment, while this archiver writes.
     written: Mutex<Option<Written>>,
-    /// A chain, and the horizon for its next segments.
-    horizon: Mutex<(u64, u64)>,
+    horizon: Mutex<Horizon>,
 }
 
 #[derive(Clone)]
@@ -103,7 +108,7 @@ struct Memory {
 
 /// Fails unless an archive can be written there.
 pub async fn probe(folder: &Folder) -> anyhow::Result<()> {
-    folder.replace(NOTE.0, NOTE.1.into()).await
+    folder.replace(NOTE, NOTE_TEXT.into()).await
 }
 
 impl Archiver {
@@ -113,6 +118,7 @@ impl Archiver {
         (host.map_err(|_| rng::positive_i64()), &options.source.endpoints).hash(&mut hasher);
         let identity = hasher.finish();
         Self {
+            files: Files::new(folder.clone()),
             folder,
             options,
             metrics,
@@ -136,7 +142,7 @@ impl Archiver {
         };
         drop(attempts);
         self.options.source.endpoints.rotate_left(working);
-        Index::list(&self.folder).await?.tail(&self.folder).await?;
+        self.files.find().await?.tail(&self.folder).await?;
         probe(&self.folder).await?;
         snapshot::work_file(&self.options.work_dir).map(drop)
     }
@@ -147,7 +153,7 @@ impl Archiver {
         tokio::select! {
             () = self.keep_following(stop) => {}
             never = upkeep::run(self) => match never {},
-            never = self.metrics.update() => match never {},
+            never = self.metrics.update(self.options.max_lag) => match never {},
         }
     }
 
@@ -233,7 +239,7 @@ impl Archiver {
         link: &Link,
         memory: &mut Memory,
     ) -> anyhow::Result<Option<(Draft, Revisions)>> {
-        let index = Index::list(&self.folder).await?;
+        let index = self.files.find().await?;
         let tail = index.tail(&self.folder).await?;
         // After the tail was read, so that it cannot be older.
         let head = link.head().await?;
@@ -336,8 +342,8 @@ impl Archiver {
             let header = resume::first_header(head, index, ended, &taken);
             let Header { sequence, timeline, chain, revision, auth, .. } = header;
             let time_ms = taken.mark.answered_ms;
-            let name = Snapshot { sequence, time_ms, revision, timeline, chain, auth }.name();
-            self.folder.upload(&name, taken.packed).await?;
+            let name = Snapshot { sequence, time_ms, revision, timeline, chain, auth };
+            self.files.upload(name, taken.packed).await?;
             anyhow::Ok(header)
         };
         let header = begun.await;

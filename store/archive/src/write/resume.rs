@@ -106,6 +106,7 @@ pub(super) fn first_header(
     let sequence = known().map(|it| it.sequence).fold(index.end() + 1, u64::max);
     let (archived_ms, keep_ms) =
         ended.as_ref().map_or((0, 0), |it| (it.0.archived_ms, it.0.keep_ms));
+    let endings = ended.as_ref().map(|it| it.0.endings.clone()).unwrap_or_default();
     let (timeline, horizon, reason) = match ended {
         Some((last, Break::Restored(why))) => (last.timeline + 1, last.horizon, why),
         Some((last, Break::Gap(why))) => {
@@ -129,6 +130,7 @@ pub(super) fn first_header(
         timeline,
         reason,
         horizon,
+        endings,
         archived_ms,
         keep_ms,
         after: facts.revision,

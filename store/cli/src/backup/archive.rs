@@ -1,4 +1,4 @@
-//! `kijabi backup status`, `restore` and `deletions` for an archive.
+//! `kijabi backup status`, `restore`, `deletions` and `drop` for an archive.
 
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kijabi_archive::{Deletion, Restored, Span, time};
+use kijabi_archive::{Advice, Deletion, Restored, Span, time};
 use kijabi_bucket::{Folder, Location, SCHEME};
 use kijabi_server::backup::{HashCheck, SnapshotFile};
 use serde_json::{Value, json};
@@ -73,6 +73,11 @@ pub(super) fn status(location: &Location, format: Format) -> anyhow::Result<()> 
     }
     if format != Format::Json {
         report.gaps.iter().for_each(|it| say(format_args!("gap: {it}")));
+        for timeline in &report.ended {
+            say(format_args!(
+                "ended: the last moment of timeline {timeline} stays until `kijabi backup drop` gives it up"
+            ));
+        }
         report.faults.iter().for_each(|it| say(format_args!("fault: {it}")));
         let (snapshots, segments, size) = (report.snapshots, report.segments, size(report.bytes));
         say(format_args!("checked {snapshots} snapshots and {segments} segments, {size}"));
@@ -108,7 +113,10 @@ pub fn deletions(args: &flags::Deletions) -> anyhow::Result<()> {
         ]);
     }
     if format != Format::Simple {
-        let json = json!({"deletions": Value::Array(objects), "gaps": result.gaps, "faults": result.faults});
+        let json = json!({
+            "deletions": Value::Array(objects), "advice": result.advice, "gaps": result.gaps,
+            "faults": result.faults,
+        });
         print::print(
             &["TIMELINE", "REVISION", "AFTER", "BEFORE", "KEYS", "FIRST KEY"],
             &rows,
@@ -117,19 +125,35 @@ pub fn deletions(args: &flags::Deletions) -> anyhow::Result<()> {
         )?;
     }
     result.gaps.iter().for_each(|it| eprintln!("not searched: what was lost {it}"));
-    match result.found.last() {
-        Some(Deletion { revision, timeline, .. }) => {
-            eprintln!(
-                "to restore the moment before the last one: --timeline {timeline} --to-revision {}",
-                revision - 1
-            );
-        }
-        None => eprintln!("the archived revisions have no deletion of these keys"),
+    for Advice { timeline, revision, keys, until_revision, .. } in &result.advice {
+        let keys = if *keys == 1 { "the key".to_owned() } else { format!("{keys} keys") };
+        let when = match revision + 1 {
+            first if first == *until_revision => format!("revision {first}"),
+            first => format!("revisions {first} to {until_revision}"),
+        };
+        eprintln!(
+            "to restore {keys} that {when} deleted: --timeline {timeline} --to-revision {revision}"
+        );
+    }
+    if result.found.is_empty() {
+        eprintln!("the archived revisions have no deletion of these keys");
+    } else if result.advice.is_empty() {
+        eprintln!("the archive no longer has a moment before these deletions");
     }
     eprintln!(
         "a deletion is found only once it is archived, which takes up to the archiver's --max-lag"
     );
     ensure!(result.faults.is_empty(), "not all was searched: {}", result.faults.join("; "));
+    Ok(())
+}
+
+/// Runs `kijabi backup drop`.
+pub fn drop_timeline(args: &flags::DropTimeline) -> anyhow::Result<()> {
+    let timeline = args.timeline;
+    let is_gone =
+        with(&args.archive, async |it| kijabi_archive::drop_timeline(it, timeline).await)?;
+    let files = if is_gone { "are removed" } else { "stay until the window has passed them" };
+    say(format_args!("timeline {timeline} is dropped, and its files {files}"));
     Ok(())
 }
 

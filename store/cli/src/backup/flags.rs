@@ -122,7 +122,8 @@ pub struct Moment {
     /// The revision to restore from an archive.
     #[arg(long, value_name = "N", conflicts_with = "to", value_parser = clap::value_parser!(i64).range(1..))]
     to_revision: Option<i64>,
-    /// The archive's timeline, if several have that moment; each restore of the source begins one.
+    /// The archive's timeline, if several have that moment, as each has a last one; a restored or
+    /// emptied source begins one.
     #[arg(long, value_name = "N")]
     timeline: Option<u64>,
 }
@@ -159,6 +160,15 @@ pub struct Deletions {
     pub(crate) keys: Keys,
     #[command(flatten)]
     pub(crate) output: Output,
+}
+
+#[derive(Args, Debug)]
+pub struct DropTimeline {
+    /// Directory, or s3://BUCKET/KEY.
+    pub(crate) archive: Location,
+    /// The timeline to give up, as `backup status` numbers it.
+    #[arg(long, value_name = "N")]
+    pub(crate) timeline: u64,
 }
 
 #[derive(Args, Debug)]
