@@ -59,6 +59,19 @@ def test_a_programs_state_stays_and_is_named_unless_it_is_asked_for(hollow, sh):
     eventually(lambda: hollow.pods.names() == ["db", "done"])
 
 
+def test_the_failover_of_an_operator_in_another_namespace_stays(hollow, sh):
+    operator = account(hollow, sh, home=hollow.new_namespace(), agent="db-operator/1.0")
+    scene = Scene(hollow, sh).deploy(replicas=0)
+    scene.make("services", "writers", spec={"selector": {"pod": "db-0"}, "ports": [{"port": 5432}]})
+    operator.configmaps.create(lock("db-0"))
+    undo = rewind(hollow)
+    scene.kubectl("set image deploy/web main=web:broken")
+    operator.services.patch("writers", {"spec": {"selector": {"pod": "db-1"}}})
+    operator.configmaps.patch("lock", lock("db-1"))
+    has(sh(undo), "--include-state: configmap/lock, service/writers", "web restored")
+    assert (leader(hollow), hollow.services.get("writers")["spec"]["selector"]) == ("db-1", {"pod": "db-1"})
+
+
 def test_a_lock_stays_although_its_account_last_wrote_without_a_pod(hollow, sh):
     db = account(hollow, sh)
     db.configmaps.create(lock("db-0"))
@@ -76,8 +89,12 @@ def test_edits_of_pipelines_and_gitops_tools_go_back(hollow, sh):
         "script": account(hollow, sh, "script", has_pod=False, agent="OpenAPI-Generator/31.0.0/python"),
         "argo": account(hollow, sh, "argo", agent="argocd-application-controller/v0.0.0"),
         "runner": account(hollow, sh, "runner", agent="kubectl/v1.34.3"),
-        "remote": account(hollow, sh, "remote", home=hollow.new_namespace(), agent="sync/1"),
+        "remote": account(hollow, sh, "remote", hollow.new_namespace(), has_pod=False, agent="sync/1"),
+        "flux": account(hollow, sh, "flux", hollow.new_namespace(), agent="kustomize-controller/v1"),
     }
+    # This is another account, whose pod says nothing of the remote one.
+    hollow.serviceaccounts.create(named("remote"))
+    hollow.pods.create(pod("namesake", serviceAccountName="remote"))
     updater = account(hollow, sh, "updater", agent="keel/v0.0.0")
     scene = Scene(hollow, sh).deploy(replicas=0).make("configmaps", "pruned")
     for name in tools:

@@ -55,7 +55,8 @@ impl<'a> StateWrites<'a> {
     fn is_state(&mut self, change: &Found) -> bool {
         let (history, Found { id, at, operation, .. }) = (self.history, change);
         let Some(author) = &change.author else { return false };
-        let Some(account) = own_account(author, &id.namespace) else { return false };
+        let account = own_account(author).filter(|_| !id.namespace.is_empty());
+        let Some((home, account)) = account else { return false };
         // Sidecars label their pod as the primary with kubectl.
         let edits_pod =
             id.resource == PODS && *operation == Operation::Updated && !is_deletion(change);
@@ -72,20 +73,21 @@ impl<'a> StateWrites<'a> {
                 return false;
             }
         }
-        let workload = is_workload.then_some(id);
+        let workload = (is_workload && id.namespace == home).then_some(id);
         let has_pod = self.has_pod.entry((author.user.clone(), workload.cloned())).or_default();
         let is_program = |pod: &Value| runs_program(pod, account, workload);
-        *has_pod = *has_pod || had_pod(history, &id.namespace, at.time, is_program);
+        *has_pod = *has_pod || had_pod(history, home, at.time, is_program);
         *has_pod
     }
 }
 
-/// The name of the author's service account, if it is in `namespace` and acted by itself.
-fn own_account<'a>(author: &'a Author, namespace: &str) -> Option<&'a str> {
+/// The namespace and name of the author's service account, if it acted by itself. An operator often
+/// runs in another namespace than the objects that it manages.
+fn own_account(author: &Author) -> Option<(&str, &str)> {
     let (home, name) = author.user.strip_prefix(SERVICE_ACCOUNT_PREFIX)?.split_once(':')?;
     let Origin { program, impersonator, .. } = Origin::of(author);
-    let is_own = home == namespace && impersonator.is_empty() && !program.starts_with("kijabi/");
-    (is_own && !is_automatic(author)).then_some(name)
+    let is_own = impersonator.is_empty() && !program.starts_with("kijabi/");
+    (is_own && !is_automatic(author)).then_some((home, name))
 }
 
 fn creator_of(history: &History, change: &Found) -> Option<String> {
