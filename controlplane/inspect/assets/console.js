@@ -1,6 +1,9 @@
 // Keeps the page current without reloading it. The console renders all pages; this only fetches them.
 
 const REFRESH_MS = 2000;
+// The longest pause and the wait for an answer together stay below ten seconds.
+const REFRESH_MAX_MS = 4000;
+const OVERDUE_MS = 5000;
 const INPUT_DELAY_MS = 200;
 
 let timer;
@@ -36,33 +39,45 @@ function resetControls() {
   }
 }
 
+function replacePage(html) {
+  const { body } = new DOMParser().parseFromString(html, "text/html");
+  // What the user has unfolded stays so, also if its line moves.
+  const open = new Set([...document.querySelectorAll("details[open]")].map((row) => row.dataset.key));
+  for (const row of body.querySelectorAll("details")) row.open = open.has(row.dataset.key);
+  update(document.body, body);
+  resetControls();
+  history.replaceState(null, "", document.body.dataset.link);
+}
+
+// Says until the next page that the cluster ("stale") or the console ("unanswered") does not answer.
+function mark(state) {
+  document.body.classList.remove("loading", "stale", "unanswered");
+  document.body.classList.add(state);
+}
+
 async function show() {
   clearTimeout(timer);
   request.abort();
   request = new AbortController();
   const { signal } = request;
   const began = performance.now();
+  const overdue = setTimeout(mark, OVERDUE_MS, "stale");
   try {
     const response = await fetch(location.href, { signal });
-    if (!response.ok) throw new Error(response.statusText);
-    const { body } = new DOMParser().parseFromString(await response.text(), "text/html");
-    // What the user has unfolded stays so, also if its line moves.
-    const open = new Set([...document.querySelectorAll("details[open]")].map((row) => row.dataset.key));
-    for (const row of body.querySelectorAll("details")) row.open = open.has(row.dataset.key);
-    update(document.body, body);
-    resetControls();
-    history.replaceState(null, "", document.body.dataset.link);
+    if (response.ok) replacePage(await response.text());
+    else mark(response.status === 503 ? "stale" : "unanswered");
   } catch {
     if (signal.aborted) return;
-    document.body.classList.add("unanswered");
-    document.body.classList.remove("loading");
+    mark("unanswered");
+  } finally {
+    clearTimeout(overdue);
   }
   // A page that is costly to make is asked for less often.
-  refreshIn(Math.max(REFRESH_MS, 4 * (performance.now() - began)));
+  refreshIn(Math.min(REFRESH_MAX_MS, Math.max(REFRESH_MS, 4 * (performance.now() - began))));
 }
 
 function refreshIn(delay) {
-  if (document.body.classList.contains("past")) return;
+  if (document.body.matches(".past:not(.stale)")) return;
   timer = setTimeout(() => (document.hidden ? refreshIn(REFRESH_MS) : show()), delay);
 }
 

@@ -10,7 +10,7 @@ use crate::cli::Subject;
 use crate::history_api::{Change, Changes, Extent, Filter, Operation};
 use crate::terminal::{self, Screen, Tone};
 use crate::yaml_lines::{self, Line};
-use crate::{resources, times};
+use crate::{resources, suggested, times};
 
 const AUTHOR_WIDTH: usize = 32;
 
@@ -21,8 +21,8 @@ pub(crate) async fn run(args: Subject) -> anyhow::Result<()> {
     let extent = Extent::fetch(&session).await?;
     anyhow::ensure!(
         !target.is("secrets"),
-        "the history keeps no content of Secrets; `kijabi history {}` shows who wrote it",
-        target.arguments()
+        "the history keeps no content of Secrets; `{}` shows who wrote it",
+        suggested::kijabi(format!("history {}", target.arguments()))
     );
     // Start from the history's newest state, which has the same API version as its changes.
     let mut changes = Changes::new(&session, Filter::of(&target));

@@ -13,7 +13,7 @@ use crate::cli::History;
 use crate::history_api::{Extent, Filter};
 use crate::resources::Target;
 use crate::session::{Session, code_of, with_query};
-use crate::{limits, terminal, times, trash};
+use crate::{limits, suggested, terminal, times, trash};
 
 const ELSEWHERE: &str = "old values remain in backups until you delete them, in the store's earlier \
     revisions for about ten minutes, and in its files until later writes replace them, which has no \
@@ -58,7 +58,7 @@ pub(crate) async fn text(
     let scope =
         if namespace.is_empty() { "the cluster" } else { &format!("namespace {namespace}") };
     if !args.yes {
-        terminal::confirm(&format!(
+        session.confirm(&format!(
             "Erase the past of every object in {scope} that had this text, for good?"
         ))?;
     }
@@ -118,8 +118,8 @@ async fn trash_notes(session: &Session, namespace: Option<&str>, removed: usize)
     if let Some(end) = left.iter().map(|item| item.expires).max() {
         let scope = if namespace.is_empty() { "-A" } else { &format!("-n {namespace}") };
         let (count, end) = (left.len(), times::show(end));
-        notes
-            .push(format!("the trash keeps {count} other items until {end}: kijabi trash {scope}"));
+        let command = suggested::kijabi(format!("trash {scope}"));
+        notes.push(format!("the trash keeps {count} other items until {end}: {command}"));
     }
     notes
 }
@@ -133,7 +133,7 @@ pub(crate) async fn run(session: &Session, target: &Target, args: &History) -> a
             (false, true) => ", and of all that was in it,",
             (false, false) => ", and of all that it owned,",
         };
-        terminal::confirm(&format!("Erase the past of {name}{others} for good?"))?;
+        session.confirm(&format!("Erase the past of {name}{others} for good?"))?;
     }
     let filter = Filter::of(target);
     let mut parameters = filter.selection().to_vec();

@@ -7,8 +7,7 @@ use serde_json::Value;
 
 use crate::resources::{Catalog, Target};
 use crate::session::{Session, code_of, with_query};
-use crate::suggested::UNDO;
-use crate::{limits, times};
+use crate::{limits, suggested, times};
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(crate) struct Gap {
@@ -220,7 +219,7 @@ impl Change {
 
     /// The command that undoes this change's action.
     pub(crate) fn undo_command(&self) -> Option<String> {
-        (!self.action_id.is_empty()).then(|| format!("{UNDO} --action={}", self.action_id))
+        (!self.action_id.is_empty()).then(|| suggested::undo_action(&self.action_id))
     }
 
     /// The verb and user agent, such as `patch scale, kubectl/v1.34.3`.

@@ -9,10 +9,13 @@ use serde_json::{Map, Value};
 use serde_saphyr::options::DuplicateKeyPolicy;
 
 use crate::cli::Connection;
+use crate::suggested;
 
 /// The kubeconfig with one context, one cluster and at most one user; `--namespace` is in the context.
+/// From now on, suggested commands name that context.
 pub(crate) fn load(flags: &Connection) -> anyhow::Result<Kubeconfig> {
     let mut config = Kubeconfig::default();
+    let mut paths = Vec::new();
     for file in files(flags)? {
         // Paths are relative to the file's directory, and must stay valid in a copy elsewhere.
         let absolute = std::path::absolute(&file)?;
@@ -20,6 +23,7 @@ pub(crate) fn load(flags: &Connection) -> anyhow::Result<Kubeconfig> {
         let read = text.and_then(|text| Ok(parse(&text, absolute.parent())?));
         let read = read.with_context(|| format!("cannot use {}", file.display()))?;
         config = config.merge(read)?;
+        paths.push(absolute);
     }
     let name = flags.context.clone().or(config.current_context.take());
     let name = name.context("the kubeconfig has no current context; name one with --context")?;
@@ -30,6 +34,7 @@ pub(crate) fn load(flags: &Connection) -> anyhow::Result<Kubeconfig> {
     context.namespace.take_if(|namespace| namespace.is_empty());
     config.clusters.retain(|named| named.name == context.cluster);
     config.auth_infos.retain(|named| Some(&named.name) == context.user.as_ref());
+    suggested::use_cluster(&paths, &name);
     config.current_context = Some(name);
     Ok(config)
 }

@@ -78,6 +78,10 @@ pub(crate) const DEPENDENCIES: usize = 32;
 pub(crate) const CONNECTIONS: usize = 128;
 /// The console's timeout for reading request headers.
 pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the console waits for a page's first answer. A history that catches up may take 10 s.
+pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long the console reuses a survey at most.
+pub(crate) const SURVEY_AGE: Duration = Duration::from_secs(10);
 /// Lists that the console watches or caches.
 pub(crate) const LISTS: usize = 32;
 /// Rows of a table on one page.

@@ -7,7 +7,7 @@ use kijabi_model::selector::LabelSelector;
 use serde_json::Value;
 
 use crate::resources::Target;
-use crate::times;
+use crate::{suggested, times};
 
 /// Worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,7 +48,8 @@ pub(crate) fn condition<'a>(status: &'a Value, kind: &str, is: &str) -> Option<&
 /// `Reason: message` of a condition, an event or a container's state.
 pub(crate) fn reason(of: &Value) -> String {
     let parts = [of.text("reason"), of.text("message").trim()];
-    parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
+    let parts: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+    suggested::relayed(&parts.join(": "))
 }
 
 /// The statuses of a pod's init containers, then those of the others.

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::cli::Subject;
 use crate::session::{Session, api_path};
-use crate::suggested::UNDO;
+use crate::suggested;
 
 pub(crate) const CLAIMS: &str = "persistentvolumeclaims";
 pub(crate) const VOLUMES: &str = "persistentvolumes";
@@ -126,7 +126,7 @@ impl Target {
 
     /// The command that restores the object to `time`.
     pub(crate) fn command_for(&self, time: jiff::Timestamp) -> String {
-        format!("{UNDO} {} --to '{}'", self.arguments(), crate::times::show(time))
+        suggested::undo(format!("{} --to '{}'", self.arguments(), crate::times::show(time)))
     }
 
     /// For messages.

@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::cli::Connection;
-use crate::{kubeconfig, limits};
+use crate::{kubeconfig, limits, terminal};
 
 const JSON: &str = "application/json";
 pub(crate) const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
@@ -73,7 +73,10 @@ pub fn without_content(error: anyhow::Error) -> anyhow::Error {
 #[derive(Clone)]
 pub(crate) struct Session {
     pub(crate) client: Client,
+    /// Without a user and password, because it is printed.
     pub(crate) server: String,
+    /// The name of the kubeconfig's context.
+    pub(crate) context: String,
     /// From `--namespace` or the kubeconfig's context.
     pub(crate) namespace: String,
     /// The time as of which the Kubernetes API is read; `None` for the present.
@@ -86,13 +89,29 @@ impl Session {
     }
 
     pub(crate) async fn from_kubeconfig(kubeconfig: Kubeconfig) -> anyhow::Result<Self> {
+        let context = kubeconfig.current_context.clone().unwrap_or_default();
         let config = kijabi_client::direct_config(kubeconfig).await;
         let mut config = config.context("cannot use the kubeconfig")?;
         config.headers.push((USER_AGENT, HeaderValue::from_static(AGENT)));
-        let server = config.cluster_url.to_string().trim_end_matches('/').to_owned();
+        let mut server = config.cluster_url.to_string().trim_end_matches('/').to_owned();
+        let authority = config.cluster_url.authority().map(http::uri::Authority::as_str);
+        if let Some((login, _)) = authority.and_then(|it| it.rsplit_once('@')) {
+            server = server.replacen(&format!("{login}@"), "", 1);
+        }
         let namespace = config.default_namespace.clone();
         let client = transport::client(config).await.context("cannot use the kubeconfig")?;
-        Ok(Self { client, server, namespace, at: None })
+        Ok(Self { client, server, context, namespace, at: None })
+    }
+
+    /// The line that says which cluster is about to be changed.
+    pub(crate) fn heading(&self) -> String {
+        format!("Cluster: {} (context {})", self.server, self.context)
+    }
+
+    /// Names the cluster, asks, and fails unless the answer is yes.
+    pub(crate) fn confirm(&self, question: &str) -> anyhow::Result<()> {
+        terminal::remark(&self.heading());
+        terminal::confirm(question)
     }
 
     /// The same user at another time.

@@ -50,7 +50,8 @@ pub(crate) fn escape(text: &str) -> Cow<'_, str> {
 
 /// One word of a command that a user may paste into a shell.
 pub(crate) fn quoted(word: &str) -> String {
-    if word.chars().all(|char| char.is_ascii_alphanumeric() || "-_./:".contains(char)) {
+    let is_plain = |char: char| char.is_ascii_alphanumeric() || "-_./:@".contains(char);
+    if !word.is_empty() && word.chars().all(is_plain) {
         word.to_owned()
     } else {
         format!("'{}'", word.replace('\'', r"'\''"))

@@ -6,7 +6,7 @@ use jiff::fmt::{rfc2822, strtime};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Span, Timestamp, Zoned};
 
-use crate::suggested::UNDO;
+use crate::suggested;
 
 const WEEKDAYS: [&str; 7] =
     ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
@@ -147,7 +147,7 @@ pub(crate) fn show_zoned(time: Timestamp) -> String {
 
 /// The command that puts a namespace back as it was.
 pub(crate) fn rewind_command(namespace: &str, time: Timestamp) -> String {
-    format!("{UNDO} -n {namespace} --to {time:.3}")
+    suggested::undo(format!("-n {namespace} --to {time:.3}"))
 }
 
 /// A duration in its two largest units.

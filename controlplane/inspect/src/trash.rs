@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::resources::{CLAIMS, Catalog, VOLUMES};
 use crate::session::{Session, code_of, with_query};
 use crate::terminal::{self, Screen, Tone};
-use crate::{cli, objects, times};
+use crate::{cli, objects, suggested, times};
 
 pub(crate) const PATH: &str = "/history/trash";
 
@@ -90,6 +90,11 @@ impl Contents {
     }
 }
 
+/// The command that turns the trash on.
+pub(crate) fn turn_on() -> String {
+    suggested::kijabi("trash --keep 24h")
+}
+
 pub(crate) async fn run(args: cli::Trash) -> anyhow::Result<()> {
     let session = Session::open(&args.connection).await?;
     let namespace = if args.all_namespaces { "" } else { session.namespace.as_str() };
@@ -108,20 +113,20 @@ pub(crate) async fn run(args: cli::Trash) -> anyhow::Result<()> {
     let contents = if let Some(keep) = args.keep {
         ensure!(keep.subsec_nanos() == 0, "--keep takes whole seconds");
         if keep.is_zero() && !args.yes {
-            terminal::confirm("Turn the cluster's trash off, and remove all in it for good?")?;
+            session.confirm("Turn the cluster's trash off, and remove all in it for good?")?;
         }
         send(Method::PUT, &[("retentionSeconds", &keep.as_secs().to_string())]).await?
     } else if let Some(budget) = &args.budget {
         let bytes =
             amount(&budget.as_str().into()).context("--budget takes a size such as 64Mi")?.units();
         if !args.yes && bytes < send(Method::GET, &selection).await?.budget_bytes {
-            terminal::confirm("Lower the budget, and remove the Secrets beyond it for good?")?;
+            session.confirm("Lower the budget, and remove the Secrets beyond it for good?")?;
         }
         send(Method::PUT, &[("budgetBytes", &bytes.to_string())]).await?
     } else if args.empty {
         if !args.yes {
             print(&args, &send(Method::GET, &selection).await?.items)?;
-            terminal::confirm("Remove this for good?")?;
+            session.confirm("Remove this for good?")?;
         }
         send(Method::DELETE, &selection).await?
     } else {
@@ -138,7 +143,7 @@ pub(crate) async fn run(args: cli::Trash) -> anyhow::Result<()> {
     }
     print(&args, &contents.items)?;
     if !contents.is_on() {
-        return terminal::print_line("The trash is off; to turn it on: kijabi trash --keep 24h");
+        return terminal::print_line(&format!("The trash is off; to turn it on: {}", turn_on()));
     }
     if args.budget.is_some() {
         terminal::print_line(&format!(

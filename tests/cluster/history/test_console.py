@@ -3,6 +3,7 @@
 import contextlib
 import os
 import re
+import signal
 import subprocess
 import time
 from pathlib import Path
@@ -16,7 +17,7 @@ from harness.browser import chromium
 from harness.bulk import Connections
 from harness.commands import Shell, has, moment, pki_of
 from harness.kubectl import CLIENTS
-from harness.lab import ROOT, run
+from harness.lab import ROOT, hollow_cluster, run
 from harness.objects import named
 from harness.workloads import NOWHERE, wait_pods, workload
 
@@ -112,7 +113,7 @@ def test_the_cluster_live_and_back_in_time(hollow, sh, tab):
         )
         unfold(tab)
         shows(tab, "last changed by alice")
-        assert tab.text(".causes .command") == "kijabi undo deployment/search -n shop"
+        assert tab.text(".causes .command").startswith("kijabi undo deployment/search -n shop --kubeconfig")
         picture(tab, "overview")
         tab.click("Timeline")
         shows(tab, "Timeline", "search", "cart")
@@ -154,6 +155,26 @@ def test_the_cluster_live_and_back_in_time(hollow, sh, tab):
 
         assert background("dark") < 50 and background("light") > 200
     eventually(lambda: has(tab.text("body"), "The console does not answer"))
+
+
+def test_a_hung_or_stopped_cluster_is_not_live(tab, tmp_path):
+    def is_live(wanted):
+        # The notice is due in ten seconds; the rest is for a busy machine.
+        eventually(lambda: ("Live" in tab.text(".clock")) == wanted, timeout=20)
+        assert ("this page is old" in tab.text("body")) != wanted
+
+    with hollow_cluster(1, "--ingress-ports=none") as own, console(Shell(own.kubeconfig, tmp_path)) as url:
+        tab.open(f"{url}?view=nodes")
+        is_live(True)
+        own.process.send_signal(signal.SIGSTOP)
+        is_live(False)
+        own.process.send_signal(signal.SIGCONT)
+        is_live(True)
+        own.process.kill()
+        is_live(False)
+        shows(tab, "hollow-0")
+        tab.open(url)
+        assert "Live" not in has(tab.text("body"), "no answer from")
 
 
 def test_a_dozen_faults_fit_one_screen_with_outages_first(hollow, sh, tab):

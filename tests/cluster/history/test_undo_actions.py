@@ -83,7 +83,7 @@ def cut_off(sh, command, writes):
     """Kills an undo after it has reported some writes."""
     with subprocess.Popen(command.split(), env=sh.environment, stdout=subprocess.PIPE, text=True) as undo:
         for line in undo.stdout:
-            writes -= not line.startswith((" ", "Back", "Note"))
+            writes -= not line.startswith((" ", "Cluster", "Back", "Note"))
             if writes == 0:
                 undo.kill()
 

@@ -239,7 +239,7 @@ def test_why_offers_a_time_before_a_whole_command_on_the_chosen_cluster(hollow, 
     sh(APPLY, listed([typed("v1", "ConfigMap", named("first")), broken]))
     context = "--context " + sh("kubectl config current-context").strip()
     text = says(sh, f"deploy/web {context}", "whole namespace")
-    follow(sh, text.partition("whole namespace")[2], "kijabi undo --context")
+    follow(sh, text.partition("whole namespace")[2], "kijabi undo -n")
     assert "first" not in hollow.configmaps.names()
 
 

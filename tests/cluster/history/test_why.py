@@ -219,10 +219,3 @@ def test_a_trace_from_the_request_to_the_end(api, sh):
         f"pod/{name}: deletion requested by kubernetes-admin",
         "created the pod",
     )
-
-
-def test_a_suggested_command_has_the_connection_flags(hollow, sh):
-    hollow.deployments.create(workload("web", paused=True))
-    flag = f"--kubeconfig {sh.kubeconfig}"
-    says(sh, f"deploy/web {flag}", f": kubectl {flag} rollout resume deployment/web")
-    assert flag not in has(sh(f"kijabi why deploy/web {flag} -o json"), "kubectl rollout resume")

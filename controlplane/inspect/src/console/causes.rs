@@ -25,8 +25,9 @@ impl Surveys {
         let catalog = page.catalog().await?;
         let survey =
             Arc::new(Box::pin(Survey::run(&page.session, &catalog, &page.route.namespace)).await?);
-        // Cache it in proportion to its cost.
-        *last = Some((key, clock::now() + 2 * began.elapsed(), survey.clone()));
+        // Cache it in proportion to its cost, which may also have been that of a hung cluster.
+        let age = (2 * began.elapsed()).min(limits::SURVEY_AGE);
+        *last = Some((key, clock::now() + age, survey.clone()));
         Ok(survey)
     }
 }

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use anyhow::Context as _;
+use http::StatusCode;
 use jiff::Timestamp;
 use maud::{DOCTYPE, Markup, html};
 
@@ -11,7 +13,7 @@ use super::{Console, changes, kinds, object, overview, tables, timeline, trash};
 use crate::history_api::Extent;
 use crate::objects::Health;
 use crate::resources::Catalog;
-use crate::session::{Session, api_path};
+use crate::session::{Session, api_path, code_of};
 use crate::why::Survey;
 use crate::{limits, times};
 
@@ -122,8 +124,21 @@ pub(super) fn section(title: &str, content: anyhow::Result<Markup>) -> Markup {
     html! { section { h2 { (title) } (or_error(content)) } }
 }
 
-pub(super) async fn page(console: &Console, route: Route) -> Markup {
-    let extent = Extent::fetch(&console.session).await;
+/// With the status 503 if the cluster does not answer. The script then keeps the last page, and marks
+/// it as old.
+pub(super) async fn page(console: &Console, route: Route) -> (StatusCode, Markup) {
+    let extent = tokio::time::timeout(limits::SILENCE_TIMEOUT, Extent::fetch(&console.session));
+    let silence = || format!("no answer from {}", console.session.server);
+    let extent = extent.await.with_context(silence).flatten();
+    if let Err(error) = &extent
+        && code_of(error).is_none()
+        && !error.is::<serde_json::Error>()
+    {
+        console.lists.forget_present();
+        let content = html! { p.error { (format!("{error:#}")) } };
+        let page = Page { console, session: console.session.clone(), route, extent };
+        return (StatusCode::SERVICE_UNAVAILABLE, frame(&page, &Items::new(), &content));
+    }
     let at = match &extent {
         _ if route.at.is_empty() => Ok(None),
         Ok(extent) => extent.moment(&route.at).map(Some),
@@ -146,7 +161,7 @@ pub(super) async fn page(console: &Console, route: Route) -> Markup {
         _ => Ok(overview::view(&page).await),
     };
     let namespaces = page.list("v1", "", "namespaces").await.unwrap_or_default();
-    frame(&page, &namespaces, &or_error(content))
+    (StatusCode::OK, frame(&page, &namespaces, &or_error(content)))
 }
 
 fn frame(page: &Page<'_>, namespaces: &Items, content: &Markup) -> Markup {
@@ -188,8 +203,9 @@ fn frame(page: &Page<'_>, namespaces: &Items, content: &Markup) -> Markup {
                 }
                 div.clock { (clock(page)) }
                 p.error.offline { "The console does not answer: is it still running?" }
+                p.error.old role="alert" { "The cluster does not answer, so this page is old." }
                 main { (content) }
-                footer { (page.session.server) " · read-only" }
+                footer { (page.session.server) " · " (page.session.context) " · read-only" }
             }
         }
     }
@@ -198,7 +214,11 @@ fn frame(page: &Page<'_>, namespaces: &Items, content: &Markup) -> Markup {
 fn clock(page: &Page<'_>) -> Markup {
     let extent = match &page.extent {
         Ok(extent) => extent,
-        Err(error) => return html! { span.live { "Live" } span.faint { (error) } },
+        Err(error) => {
+            // A cluster without a history is live all the same.
+            let is_live = matches!(code_of(error), Some(403 | 404));
+            return html! { @if is_live { span.live { "Live" } } span.faint { (error) } };
+        }
     };
     let (begins, now) = (extent.begins.as_millisecond(), extent.now.as_millisecond());
     let position = |time: Timestamp| {

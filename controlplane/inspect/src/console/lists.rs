@@ -51,6 +51,13 @@ impl Lists {
         Ok(listed.iter().flat_map(BTreeMap::values).cloned().collect())
     }
 
+    /// Ends the watches, which would return from an outage only after their back-off.
+    pub(super) fn forget_present(&self) {
+        for (.., stop) in self.present.lock().drain(..) {
+            stop.trigger();
+        }
+    }
+
     async fn then(&self, session: &Session, key: (String, Timestamp)) -> anyhow::Result<Items> {
         if let Some((_, items)) = self.past.lock().iter().find(|(known, _)| *known == key) {
             return Ok(items.clone());

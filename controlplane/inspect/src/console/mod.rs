@@ -123,9 +123,9 @@ impl Console {
         };
         if file.is_empty() {
             let route = Route::parse(request.uri.query().unwrap_or_default());
-            let page = Box::pin(layout::page(self, route)).await.into_string();
-            let page = terminal::escape_except(&page, &['\n', '\t']).into_owned();
-            return respond(StatusCode::OK, "text/html", page.into());
+            let (status, page) = Box::pin(layout::page(self, route)).await;
+            let page = terminal::escape_except(&page.into_string(), &['\n', '\t']).into_owned();
+            return respond(status, "text/html", page.into());
         }
         match ASSETS.into_iter().find(|(name, ..)| *name == file) {
             Some((_, media_type, text)) => respond(StatusCode::OK, media_type, text.into()),

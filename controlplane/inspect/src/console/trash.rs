@@ -8,8 +8,8 @@ use maud::{Markup, html};
 use super::layout::{Page, badge, command};
 use crate::objects::{self, Health};
 use crate::resources::VOLUMES;
-use crate::trash::{Contents, Item};
-use crate::{terminal, times};
+use crate::trash::{Contents, Item, turn_on};
+use crate::{suggested, terminal, times};
 
 fn object(item: &Item) -> String {
     if item.resource == VOLUMES {
@@ -30,14 +30,15 @@ pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
         contents.items.iter().map(|it| (it, seen.insert((&it.namespace, object(it))))).collect();
     let (rows, pager) = page.paged(&rows);
     let way_back = |item: &Item, is_newest: bool| {
-        let line = format!("kijabi undo {} -n {}", terminal::quoted(&object(item)), item.namespace);
+        let arguments = format!("{} -n {}", terminal::quoted(&object(item)), item.namespace);
         match &namespaces {
             Ok(all) if all.iter().all(|it| it.name() != item.namespace) => {
-                Some(format!("kijabi undo namespace/{}", item.namespace))
+                Some(suggested::undo(format!("namespace/{}", item.namespace)))
             }
-            _ if is_newest => Some(line),
-            _ => (item.resource != VOLUMES)
-                .then(|| format!("{line} --to {:.3}", times::shifted(item.time, -1))),
+            _ if is_newest => Some(suggested::undo(arguments)),
+            _ => (item.resource != VOLUMES).then(|| {
+                suggested::undo(format!("{arguments} --to {:.3}", times::shifted(item.time, -1)))
+            }),
         }
     };
     Ok(html! {
@@ -58,7 +59,7 @@ pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
             @if contents.is_on() {
                 "Secrets and local volumes are kept for " (times::length(SignedDuration::from_secs(contents.retention_seconds)))
                 ". Other objects come back from the history: see Changes."
-            } @else { "The trash is off, or this cluster has none. To turn it on: " (command("kijabi trash --keep 24h")) }
+            } @else { "The trash is off, or this cluster has none. To turn it on: " (command(&turn_on())) }
         }
     })
 }

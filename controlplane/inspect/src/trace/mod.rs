@@ -17,7 +17,7 @@ use crate::objects::{self, meta};
 use crate::resources::{self, Catalog, Target};
 use crate::session::Session;
 use crate::terminal::{self, Screen, Tone};
-use crate::{limits, times, why};
+use crate::{limits, suggested, times, why};
 
 #[derive(Serialize)]
 pub(crate) struct Trace {
@@ -42,7 +42,7 @@ pub(crate) async fn run(args: Subject) -> anyhow::Result<()> {
         let object = session.get(&target.path()).await?;
         let pods = why::read(&session, &target, |it| it.pods_of(&target, &object)).await?;
         let newest = pods.iter().max_by_key(|pod| meta(pod, "creationTimestamp"));
-        let none = || format!("{target} has no pod; see `kijabi why {}`", target.arguments());
+        let none = || format!("{target} has no pod; see `{}`", suggested::why(target.arguments()));
         let name = meta(newest.with_context(none)?, "name");
         target = catalog.named("pods")?.target(&target.namespace, name);
     }

@@ -223,7 +223,7 @@ impl Steps {
         };
         let latest = self.all.iter().find(is_effect).map_or(Timestamp::MAX, |it| it.time);
         let key = format!("{part}/{reason}/{count}/{message}");
-        if let Some(step) = self.add(key, stated, stage, message.to_owned()) {
+        if let Some(step) = self.add(key, stated, stage, crate::suggested::relayed(message)) {
             step.time = step.time.min(latest);
             step.warning = is_warning;
             // The kubelet gives the cause of a kill only in its message.

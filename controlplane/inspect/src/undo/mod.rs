@@ -20,8 +20,7 @@ use self::report::Report;
 use crate::cli::Undo;
 use crate::resources::Catalog;
 use crate::session::Session;
-use crate::suggested::{self, UNDO};
-use crate::{history_api, terminal, times};
+use crate::{history_api, suggested, terminal, times};
 
 /// The exit code if all writes succeeded, but something is missing or does not work.
 const INCOMPLETE: i32 = 3;
@@ -31,9 +30,8 @@ pub(crate) async fn run(args: Undo) -> anyhow::Result<()> {
         !args.display.is_json() || args.yes || args.dry_run,
         "-o json needs --yes or --dry-run"
     );
-    suggested::use_connection(&args.connection);
-    let mut report = Report::new(&args);
     let session = Session::open(&args.connection).await?;
+    let mut report = Report::new(&args, &session);
     let outcome = undo(&session, &args, &mut report).await;
     report.finish().and(outcome)?;
     if !report.unresolved.is_empty() && !args.dry_run {
@@ -59,7 +57,7 @@ async fn undo(session: &Session, args: &Undo, report: &mut Report) -> anyhow::Re
         (Some(target), _) if args.action.is_none() && args.user.is_none() => {
             report.namespace = target.scope().into();
             let time = to.map(|it| format!(" --to {it:.3}")).unwrap_or_default();
-            let resume_command = format!("{UNDO} {}{time}", target.arguments());
+            let resume_command = suggested::undo(target.arguments() + &time);
             (Subject::Object(target.into(), to), resume_command)
         }
         (_, Some(time)) => {

@@ -12,8 +12,7 @@ use super::report::Report;
 use super::writer::Writer;
 use crate::resources::Target;
 use crate::session::{Session, code_of};
-use crate::suggested::{HISTORY, KUBECTL, WHY};
-use crate::{desired, limits, objects, why};
+use crate::{desired, limits, objects, suggested, why};
 
 /// Why a restored workload is not ready.
 #[derive(Clone)]
@@ -72,8 +71,8 @@ async fn reversal(session: &Session, write: &Write) -> Option<String> {
         Ok(_) => "deleted again",
     };
     Some(format!(
-        "{target} was {what}. Stop what does that, and undo again; to find it: {HISTORY} {}",
-        target.arguments()
+        "{target} was {what}. Stop what does that, and undo again; to find it: {}",
+        suggested::kijabi(format!("history {}", target.arguments()))
     ))
 }
 
@@ -81,7 +80,7 @@ async fn staleness(session: &Session, reader: &StaleReader) -> Option<String> {
     let StaleReader { target, source, .. } = reader;
     let pod = session.find(&target.path()).await.unwrap_or_else(|_| Some(reader.pod.clone()))?;
     let step = match objects::controller(&pod) {
-        Some(_) => format!("to restart it: {KUBECTL} delete {}", target.arguments()),
+        Some(_) => format!("to restart it: {}", suggested::delete(target.arguments())),
         None => "create it again".to_owned(),
     };
     let what = if source.is("serviceaccounts") { "an invalid token" } else { "the undone values" };
@@ -142,8 +141,8 @@ async fn unready(writer: &Writer<'_>, limit: Duration, report: &mut Report) -> V
     };
     _ = tokio::time::timeout(limit, polling).await;
     for (target, fault) in all.iter().zip(faults).filter_map(|it| Some((it.0, it.1?))) {
-        let (summary, arguments) = (fault.summary, target.arguments());
-        lines.push(format!("{target} {summary}; for the cause: {WHY} {arguments}"));
+        let command = suggested::why(target.arguments());
+        lines.push(format!("{target} {}; for the cause: {command}", fault.summary));
         lines.extend(fault.advice);
     }
     lines

@@ -11,11 +11,15 @@ use crate::desired::{desired_state, differs};
 use crate::diff;
 use crate::objects::referred;
 use crate::resources::Target;
+use crate::session::Session;
 use crate::terminal::{self, Screen, Tone};
 
 #[derive(Default)]
 pub(super) struct Report {
     screen: Screen,
+    /// The cluster, as a line of text and for JSON.
+    heading: String,
+    cluster: Value,
     summary: String,
     notes: Vec<String>,
     /// What was not restored, each with a suggested next step.
@@ -52,9 +56,10 @@ fn entry(step: Step<'_>) -> Option<(Tone, char, String)> {
 }
 
 impl Report {
-    pub(super) fn new(args: &Undo) -> Self {
+    pub(super) fn new(args: &Undo, session: &Session) -> Self {
         let (screen, items) = (Screen::new(&args.display), args.display.is_json().then(Vec::new));
-        Self { screen, items, ..Self::default() }
+        let cluster = json!({"server": session.server, "context": session.context});
+        Self { screen, heading: session.heading(), cluster, items, ..Self::default() }
     }
 
     fn label(&self, target: &Target) -> String {
@@ -96,6 +101,7 @@ impl Report {
             self.notes.extend(notes);
             return Ok(());
         }
+        self.screen.line(Tone::Plain, &self.heading);
         self.screen.line(Tone::Bold, format!("Back to {}:", plan.summary));
         let (steps, is_single) = (plan.steps(), plan.writes.len() == 1 && plan.is_of_object);
         for &step in &steps {
@@ -146,11 +152,13 @@ impl Report {
     }
 
     pub(super) fn finish(&self) -> anyhow::Result<()> {
-        let Self { summary, notes, items: Some(items), unresolved, .. } = self else {
+        let Self { cluster, summary, notes, items: Some(items), unresolved, .. } = self else {
             return Ok(());
         };
-        let all =
-            json!({"summary": summary, "notes": notes, "items": items, "unresolved": unresolved});
+        let all = json!({
+            "cluster": cluster, "summary": summary, "notes": notes,
+            "items": items, "unresolved": unresolved,
+        });
         if summary.is_empty() { Ok(()) } else { terminal::print_json(&all) }
     }
 }

@@ -18,8 +18,7 @@ use crate::history_api::{Change, Changes, Filter, Operation};
 use crate::objects::is_terminating;
 use crate::resources::Target;
 use crate::session::{Session, code_of};
-use crate::suggested::UNDO;
-use crate::{limits, times, yaml_lines};
+use crate::{limits, suggested, times, yaml_lines};
 
 /// How much a change matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -204,18 +203,21 @@ async fn newest(
             let (what, id) = (describe(&newer), &newer.action_id);
             if let Some(target) = target.filter(|_| !newer.is_programs()) {
                 bail!(
-                    "the last change is the cluster's own ({what}): undo what caused it, or run: {UNDO} {}",
-                    target.arguments()
+                    "the last change is the cluster's own ({what}): undo what caused it, or run: {}",
+                    suggested::undo(target.arguments())
                 );
             }
             ensure!(
                 is_named,
-                "found no action of a person to undo. For the last one of a program ({what}): {UNDO} --action={id}"
+                "found no action of a person to undo. For the last one of a program ({what}): {}",
+                suggested::undo_action(id)
             );
             last = Some(newer);
         }
     }
-    let change = last.context("found no action to undo; `kijabi history` shows their IDs")?;
+    let change = last.with_context(|| {
+        format!("found no action to undo; `{}` shows their IDs", suggested::kijabi("history"))
+    })?;
     ensure!(
         !change.action_id.is_empty(),
         "the last change was recorded without its action: name an object"
@@ -227,8 +229,9 @@ async fn newest(
     let latest = times::shifted(change.time, if creates { 0 } else { limits::INCIDENT_MILLIS });
     ensure!(
         !args.yes || args.dry_run || skipped.iter().all(|it| it.0 <= latest || it.1 == *id),
-        "the last action left nothing to take back. For the one before ({}): {UNDO} --action={id}",
-        describe(&change)
+        "the last action left nothing to take back. For the one before ({}): {}",
+        describe(&change),
+        suggested::undo_action(id)
     );
     Ok(all)
 }
@@ -274,10 +277,15 @@ pub(super) async fn newer_actions(
         is_implied && is_related && may_be_accident(it)
     };
     let (obstacle, is_complete) = search(session, scopes, stops).await?;
-    let older = format!("For the last one of a person ({}): {UNDO} --action={id}", describe(first));
+    let older = format!(
+        "For the last one of a person ({}): {}",
+        describe(first),
+        suggested::undo_action(id)
+    );
     if let Some(it) = obstacle {
         let (what, id) = (describe(&it), &it.action_id);
-        report.remark(&format!("For the program's action ({what}): {UNDO} --action={id}"));
+        report
+            .remark(&format!("For the program's action ({what}): {}", suggested::undo_action(id)));
         report.remark(&older);
         bail!("nothing was written, because a program's action is newer: choose one");
     }

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use super::{Diagnosis, Exemption, Facts, Reason, is_recent, written};
 use crate::resources::Target;
+use crate::suggested;
 
 pub(super) fn manifest(addon: &Value) -> Diagnosis {
     match addon["metadata"]["annotations"]["kijabi.io/failure"].as_str() {
@@ -15,9 +16,10 @@ pub(super) fn manifest(addon: &Value) -> Diagnosis {
 
 pub(super) fn chart(facts: &Facts, chart: &Value) -> Diagnosis {
     match chart["status"].list("conditions").iter().find(|it| it["type"] == "Failed") {
-        Some(failed) if failed["status"] == "True" => {
-            Diagnosis::unhealthy("has failed", vec![Reason::new(failed.text("message"))])
-        }
+        Some(failed) if failed["status"] == "True" => Diagnosis::unhealthy(
+            "has failed",
+            vec![Reason::new(suggested::relayed(failed.text("message")))],
+        ),
         Some(_) => Diagnosis::healthy("reports no failure"),
         None if chart["status"]["jobName"].is_string() => {
             Diagnosis::unknown("its controller reports no conditions", Vec::new())

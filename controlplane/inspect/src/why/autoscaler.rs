@@ -7,7 +7,7 @@ use super::{Diagnosis, Exemption, Facts, Reason, all_of, is_recent, reported, wo
 use crate::desired::scaled_to_zero;
 use crate::objects::{self, condition};
 use crate::resources::{Catalog, Target};
-use crate::suggested::KUBECTL;
+use crate::suggested;
 
 pub(super) fn explain(
     facts: &Facts,
@@ -32,11 +32,11 @@ pub(super) fn explain(
         Err(error) => Diagnosis::unknown(&error.to_string(), Vec::new()),
         Ok(None) => failing(format!("its target {scaled} does not exist")),
         Ok(Some(it)) if it["spec"]["replicas"] == 0 && scaled_to_zero(scaler).is_none() => {
-            let command = format!(
-                "{KUBECTL} scale {} --replicas={}",
+            let command = suggested::kubectl(format!(
+                "scale {} --replicas={}",
                 scaled.arguments(),
                 spec.int("minReplicas").max(1)
-            );
+            ));
             Diagnosis::unhealthy(
                 "is paused",
                 vec![

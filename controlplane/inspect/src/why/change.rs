@@ -14,8 +14,7 @@ use crate::desired::{begins_deletion, desired_state, is_users_edit};
 use crate::history_api::{Change, Changes, Extent, Filter, Operation, before_run};
 use crate::resources::{Catalog, Target};
 use crate::session::Session;
-use crate::suggested::{KUBECTL, UNDO};
-use crate::{diff, limits, times, trash};
+use crate::{diff, limits, suggested, times, trash};
 
 /// The precision of the bisection, in milliseconds.
 const PRECISION: i64 = 500;
@@ -234,11 +233,11 @@ impl<'a> Bisection<'a> {
             false => format!("{}, on which it depends, was {what}", first.object()),
         };
         let mut command = if is_new {
-            Some(format!("{KUBECTL} delete {arguments}"))
+            Some(suggested::delete(&arguments))
         } else if is_only {
-            Some(format!("{UNDO} {arguments}"))
+            Some(suggested::undo(&arguments))
         } else {
-            Some(format!("{UNDO} {arguments} --to {:.3}", times::shifted(first.time, -1)))
+            Some(suggested::undo(format!("{arguments} --to {:.3}", times::shifted(first.time, -1))))
         };
         if first.resource == "secrets" {
             let kept = trash::Contents::fetch(self.session, &[("namespace", &first.namespace)])

@@ -9,8 +9,7 @@ use serde_json::Value;
 use super::{Diagnosis, Facts, Reason, all_of, warnings, workload, written};
 use crate::objects::{self, condition, meta};
 use crate::resources::{Catalog, Target};
-use crate::suggested::KUBECTL;
-use crate::{limits, times};
+use crate::{limits, suggested, times};
 
 const HOUR: i64 = 3_600;
 
@@ -22,10 +21,7 @@ pub(super) fn explain(
 ) -> Diagnosis {
     let (spec, namespace) = (&cron["spec"], target.namespace.as_str());
     if spec.flag("suspend") {
-        let command = format!(
-            r#"{KUBECTL} patch {} -p '{{"spec":{{"suspend":false}}}}'"#,
-            target.arguments()
-        );
+        let command = suggested::patch(target.arguments(), r#"{"spec":{"suspend":false}}"#);
         return Diagnosis::unhealthy(
             "is suspended",
             vec![Reason::new("to resume it").advising(command)],
@@ -111,7 +107,7 @@ fn check_schedule(facts: &Facts, cron: &Value, active: Option<&Target>, diagnosi
         let text = format!(
             "concurrencyPolicy is Forbid, so no run starts until {name} ends; to give that up"
         );
-        let reason = Reason::new(text).advising(format!("{KUBECTL} delete {}", name.arguments()));
+        let reason = Reason::new(text).advising(suggested::delete(name.arguments()));
         if missed.is_some() {
             diagnosis.fault(reason);
         } else if diagnosis.is_unhealthy() {

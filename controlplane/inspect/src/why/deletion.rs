@@ -7,7 +7,7 @@ use super::{Diagnosis, Exemption, Facts, Reason, all_of, claim, is_recent, pod, 
 use crate::limits;
 use crate::objects::{self, meta};
 use crate::resources::{CLAIMS, Catalog, Target, VOLUMES};
-use crate::suggested::{KUBECTL, UNDO};
+use crate::suggested;
 
 /// The diagnosis from the object alone.
 pub(super) fn terminating(facts: &Facts, object: &Value) -> Diagnosis {
@@ -46,7 +46,8 @@ pub(super) fn explain(
     }
     if !target.is("secrets") {
         let text = "if this is a mistake, save the volumes that may go with it before you delete pods or remove finalizers";
-        let how = format!("set them to Retain; with a history: {UNDO} {}", target.arguments());
+        let how =
+            format!("set them to Retain; with a history: {}", suggested::undo(target.arguments()));
         diagnosis.reasons.push(Reason::with(text, [how]));
     }
     if target.is(VOLUMES) && object["status"]["phase"] == "Bound" {
@@ -102,13 +103,14 @@ pub(super) fn release(label: &str, resource: &str, object: &Value) -> Option<Rea
         json!([{"op": "test", "path": path, "value": name}, {"op": "remove", "path": path}]);
     let namespace = Some(meta(object, "namespace")).filter(|it| !it.is_empty());
     let scope = namespace.map(|it| format!(" -n {it}")).unwrap_or_default();
-    let [subject, patch] = [format!("{resource}/{}", meta(object, "name")), patch.to_string()]
-        .map(|it| crate::terminal::quoted(&it));
+    let subject = crate::terminal::quoted(&format!("{resource}/{}", meta(object, "name")));
     let text = format!(
         "{label} waits for finalizer {name}. If its controller is gone for good, skip the clean-up"
     );
     Some(
-        Reason::new(text)
-            .advising(format!("{KUBECTL} patch {subject}{scope} --type=json -p {patch}")),
+        Reason::new(text).advising(suggested::patch(
+            format!("{subject}{scope} --type=json"),
+            &patch.to_string(),
+        )),
     )
 }

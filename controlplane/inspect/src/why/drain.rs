@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{Diagnosis, Exemption, Facts, Reason, pod, reported};
 use crate::objects::{self, Health, condition, meta};
 use crate::session::{api_path, core_path};
-use crate::suggested::KUBECTL;
+use crate::suggested;
 
 /// The cause, if a node is not ready.
 pub(super) fn lost(node: &Value) -> Option<Reason> {
@@ -38,7 +38,7 @@ pub(super) fn node(facts: &Facts, node: &Value) -> Diagnosis {
     if node["spec"].flag("unschedulable") {
         diagnosis.fault(
             Reason::new("it is cordoned; to end that")
-                .advising(format!("{KUBECTL} uncordon {name}")),
+                .advising(suggested::kubectl(format!("uncordon {name}"))),
         );
         diagnosis.exemption = Some(Exemption::Intended);
         if let Err(error) = blockers(facts, name, &mut diagnosis) {
@@ -195,10 +195,11 @@ fn shortage(facts: &Facts, budget: &Value, pods: &[Value]) -> Reason {
         (crate::terminal::quoted(meta(budget, "name")), meta(budget, "namespace"));
     match pod::workload_of(&pods[0]) {
         Some(("Deployment", owner)) if spec["minAvailable"].is_i64() => {
-            let command = format!(
-                "{KUBECTL} scale deployment/{owner} -n {namespace} --replicas={}",
+            let owner = crate::terminal::quoted(&format!("deployment/{owner}"));
+            let command = suggested::kubectl(format!(
+                "scale {owner} -n {namespace} --replicas={}",
                 needed + 1
-            );
+            ));
             Reason::new(text + "; to have one to spare").advising(command)
         }
         _ => {
@@ -206,9 +207,9 @@ fn shortage(facts: &Facts, budget: &Value, pods: &[Value]) -> Reason {
                 r#"{{"spec":{{"maxUnavailable":null,"minAvailable":{}}}}}"#,
                 pods.len() - 1
             );
-            Reason::new(text + "; to accept the loss of one").advising(format!(
-                "{KUBECTL} patch pdb {name} -n {namespace} --type=merge -p '{patch}'"
-            ))
+            let command =
+                suggested::patch(format!("pdb {name} -n {namespace} --type=merge"), &patch);
+            Reason::new(text + "; to accept the loss of one").advising(command)
         }
     }
 }

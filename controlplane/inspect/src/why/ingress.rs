@@ -11,7 +11,7 @@ use super::{Diagnosis, Exemption, Facts, Reason, all_of, is_recent, service, wri
 use crate::objects::{self, meta};
 use crate::resources::{Catalog, Target};
 use crate::session::core_path;
-use crate::suggested::KUBECTL;
+use crate::suggested;
 
 const CLASSES: &str = "ingressclasses.networking.k8s.io";
 /// Events whose cause lies in the Ingress itself, and so lasts until it is changed.
@@ -201,7 +201,7 @@ fn controller(
             };
             let others = classes.iter().map(|(other, _)| {
                 let patch = format!(r#"{{"spec":{{"ingressClassName":"{}"}},"metadata":{{"annotations":{{"{INGRESS_CLASS}":null}}}}}}"#, other.name);
-                format!("to use {}: {KUBECTL} patch {} -p '{patch}'", other.name, target.arguments())
+                format!("to use {}: {}", other.name, suggested::patch(target.arguments(), &patch))
             });
             diagnosis.fault(
                 Reason::with(text + ", so no controller serves it", others).root(&target.namespace),

@@ -48,14 +48,10 @@ use crate::history_api::{Changes, Filter};
 use crate::objects::{self, Health};
 use crate::resources::{Catalog, Target};
 use crate::session::Session;
-use crate::suggested::{self, UNDO};
 use crate::terminal::{self, Screen, Tone};
-use crate::{limits, times};
+use crate::{limits, suggested, times};
 
 pub(crate) async fn run(args: Subject) -> anyhow::Result<()> {
-    if !args.display.is_json() {
-        suggested::use_connection(&args.connection);
-    }
     let session = Session::open(&args.connection).await?;
     let catalog = Catalog::discover(&session).await?;
     let (label, namespace, diagnosis, causes) = if args.words.is_empty() {
@@ -158,9 +154,9 @@ async fn deleted(session: &Session, target: &Target) -> anyhow::Result<Diagnosis
     let summary = format!("was deleted{} at {}", change.by(), times::show(change.time));
     let hint = match change.before.as_ref().map(objects::controller) {
         Some(Some(owner)) => format!("it belonged to {}", objects::referred(owner)),
-        Some(None) => format!("to bring it back: {UNDO} {}", target.arguments()),
+        Some(None) => format!("to bring it back: {}", suggested::undo(target.arguments())),
         None if target.is("secrets") => {
-            format!("while it is in the trash: {UNDO} {}", target.arguments())
+            format!("while it is in the trash: {}", suggested::undo(target.arguments()))
         }
         None => "the history does not have its content".to_owned(),
     };

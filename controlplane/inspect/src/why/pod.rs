@@ -16,6 +16,17 @@ use crate::objects::{self, Health, condition, ending, meta};
 use crate::resources::Target;
 use crate::session::core_path;
 
+/// The reasons of events about what a pod needs before its containers.
+const OBSTACLES: [&str; 7] = [
+    "FailedAttachVolume",
+    "FailedMount",
+    "FailedMapVolume",
+    "FailedPrepareDynamicResources",
+    "FailedCreatePodContainer",
+    "FailedCreatePodSandBox",
+    "NetworkNotReady",
+];
+
 /// Kind and name of a pod's workload: a Deployment rather than its ReplicaSet.
 pub(crate) fn workload_of(pod: &Value) -> Option<(&str, &str)> {
     let owner = objects::controller(pod)?;
@@ -137,6 +148,7 @@ fn unready(facts: &Facts, pod: &Value) -> Diagnosis {
         reasons.extend(missing(facts, pod));
         reasons.extend(claims(facts, pod));
     }
+    let is_explained = !reasons.is_empty();
     let events = facts.events(pod);
     for container in objects::container_statuses(status) {
         reasons.extend(of_container(facts, pod, container, &events));
@@ -147,6 +159,9 @@ fn unready(facts: &Facts, pod: &Value) -> Diagnosis {
     reasons.extend(left_running(pod));
     if reasons.is_empty() {
         reasons = warnings_where(facts, pod, |reason| reason != "FailedScheduling");
+    } else if !is_explained {
+        // How a container ended is not why it does not start again.
+        reasons = obstacle(status, &events).into_iter().chain(reasons).collect();
     }
     if reasons.is_empty() {
         let last = events.last().map(|event| format!("last event: {}", objects::reason(event)));
@@ -162,6 +177,18 @@ fn unready(facts: &Facts, pod: &Value) -> Diagnosis {
         state => format!("is not ready: {state}"),
     };
     Diagnosis::unhealthy(summary, reasons)
+}
+
+/// What keeps the node from starting any container, such as a volume whose data is gone. An event about
+/// a container shows that the node has got past it.
+fn obstacle(status: &Value, events: &[Value]) -> Option<Reason> {
+    if objects::container_statuses(status).any(|it| it["state"].has("running")) {
+        return None;
+    }
+    let last = events.iter().rfind(|it| OBSTACLES.contains(&it.text("reason")))?;
+    let progress = events.iter().rfind(|it| !it["involvedObject"].text("fieldPath").is_empty());
+    let is_current = progress.is_none_or(|it| objects::event_time(it) < objects::event_time(last));
+    is_current.then(|| Reason::new(objects::reason(last)))
 }
 
 /// Adds the reasons of unhealthy pods: one pod per state, worst first.

@@ -153,6 +153,25 @@ fn the_status_is_checked_against_the_pods() {
 }
 
 #[test]
+fn a_lost_volume_is_named_until_the_node_has_got_past_it() {
+    let event = |reason: &str, part: &str, age: i64| {
+        json!({"reason": reason, "message": "the data is missing", "type": "Warning",
+            "lastTimestamp": ago(age), "involvedObject": {"fieldPath": part}})
+    };
+    let killed = |pulled: i64| {
+        let events = [event("FailedMount", "", 20), event("Pulled", "spec.containers{c}", pulled)];
+        Cluster::new().list("events", events).pod(|it| {
+            it["status"]["conditions"][0]["status"] = "False".into();
+            it["status"]["containerStatuses"][0]["state"] =
+                json!({"terminated": {"exitCode": 137}});
+        })
+    };
+    // The first line below the pod's own.
+    assert_eq!(killed(600).says(r#""details":["FailedMount: the data is missing"#), Some(false));
+    assert_eq!(killed(10).says(r#""details":["container c"#), Some(false));
+}
+
+#[test]
 fn evictions_are_a_fault_while_they_recur_with_this_template() {
     let evicted = |name: &str, ages: &[i64]| {
         Cluster::new().list("events", ages.iter().map(|age| json!({"reason": "Evicted", "message": "too large",

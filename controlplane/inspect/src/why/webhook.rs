@@ -7,7 +7,7 @@ use super::{Diagnosis, Facts, Reason, any, is_recent, reported, service};
 use crate::objects::{self, condition, meta};
 use crate::resources::{Catalog, Target};
 use crate::session::api_path;
-use crate::suggested::KUBECTL;
+use crate::suggested;
 
 pub(super) const API_SERVICES: &str = "apiservices.apiregistration.k8s.io";
 pub(super) const CONFIGURATIONS: [&str; 2] = [
@@ -84,8 +84,7 @@ pub(super) fn explain(
         part.reasons.push(if hook["failurePolicy"] == "Fail" {
             let patch = format!(r#"{{"webhooks":[{{"name":"{name}","failurePolicy":"Ignore"}}]}}"#);
             let text = format!("so writes of {resources} fail; to let them pass unchecked");
-            Reason::new(text)
-                .advising(format!("{KUBECTL} patch {} -p '{patch}'", target.arguments()))
+            Reason::new(text).advising(suggested::patch(target.arguments(), &patch))
         } else {
             Reason::new(format!("so writes of {resources} pass without it (failurePolicy Ignore)"))
         });
@@ -107,7 +106,7 @@ pub(super) fn api_service(facts: &Facts, catalog: &Catalog, api: &Value) -> Diag
     diagnosis.reasons.extend(api["status"].list("conditions").iter().map(reported));
     let text = "no namespace can be deleted meanwhile; if its server is gone for good";
     diagnosis.fault(
-        Reason::new(text).advising(format!("{KUBECTL} delete apiservice/{}", meta(api, "name"))),
+        Reason::new(text).advising(suggested::delete(format!("apiservice/{}", meta(api, "name")))),
     );
     Diagnosis { summary: "is not available".into(), ..diagnosis }
 }

@@ -9,7 +9,7 @@ use super::{
 use crate::objects::{self, Health, condition, meta};
 use crate::resources::Target;
 use crate::session::{core_path, with_query};
-use crate::suggested::{KUBECTL, WHY};
+use crate::suggested;
 
 pub(super) fn explain(facts: &Facts, target: &Target, object: &Value) -> Diagnosis {
     let is_job = target.is("jobs.batch");
@@ -103,7 +103,8 @@ fn refusal(
     let reason = if let Some(hook) = webhook::named_in(message) {
         if let Some((resource, name)) = webhook::configuration_of(facts, hook) {
             diagnosis.need(resource, "", &name);
-            reason.details.push(format!("its configuration: {WHY} {resource}/{name}"));
+            let command = suggested::why(format!("{resource}/{name}"));
+            reason.details.push(format!("its configuration: {command}"));
         }
         reason.root_as("", format!("webhook {hook}"), text)
     } else {
@@ -136,7 +137,7 @@ fn stuck(
     if spec.flag("paused") {
         diagnosis.reasons.push(
             Reason::new("it is paused")
-                .advising(format!("{KUBECTL} rollout resume {}", target.arguments())),
+                .advising(suggested::kubectl(format!("rollout resume {}", target.arguments()))),
         );
         diagnosis.exemption = Some(Exemption::Intended);
     }
@@ -182,9 +183,8 @@ fn rollout_deadlock(target: &Target, deployment: &Value, pods: &[Value]) -> Opti
     let text = "its old pods may hold the place that a new one needs, and go only when that is \
                 ready; to stop one first";
     let patch = r#"{"spec":{"strategy":{"rollingUpdate":{"maxUnavailable":1}}}}"#;
-    (is_taken && is_waiting).then(|| {
-        Reason::new(text).advising(format!("{KUBECTL} patch {} -p '{patch}'", target.arguments()))
-    })
+    (is_taken && is_waiting)
+        .then(|| Reason::new(text).advising(suggested::patch(target.arguments(), patch)))
 }
 
 /// A rolling update runs the new pod on the data that the only old one still has open.
@@ -219,7 +219,7 @@ fn outdated_pod(target: &Target, set: &Value, pods: &[Value]) -> Option<Reason> 
     })?;
     let (name, namespace) = (meta(pod, "name"), &target.namespace);
     let text = format!("pod/{name} has an earlier template, and is not replaced until it is ready");
-    Some(Reason::new(text).advising(format!("{KUBECTL} delete pod/{name} -n {namespace}")))
+    Some(Reason::new(text).advising(suggested::delete(format!("pod/{name} -n {namespace}"))))
 }
 
 fn is_behind(object: &Value) -> bool {

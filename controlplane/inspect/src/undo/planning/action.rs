@@ -13,8 +13,7 @@ use crate::history_api::{Change, Extent, Operation};
 use crate::objects::{self, is_terminating, meta};
 use crate::resources::{CLAIMS, Target, VOLUMES};
 use crate::session::core_path;
-use crate::suggested::UNDO;
-use crate::{desired, times, why};
+use crate::{desired, suggested, times, why};
 
 /// The API groups for which the effects of a deletion are known.
 const KNOWN_GROUPS: [&str; 11] = [
@@ -100,8 +99,8 @@ impl Planner<'_> {
                     && current.as_ref().is_none_or(is_terminating)
                     && first.after.as_ref().is_some_and(|it| !desired::is_generated(it))),
                 "this program both created and deleted {target} without a pause, so it is unclear \
-                 how far to go back; restore objects by name: {UNDO} {}",
-                target.arguments()
+                 how far to go back; restore objects by name: {}",
+                suggested::undo(target.arguments())
             );
             if let Some(current) = current.filter(|it| !is_terminating(it) && !last.is_deletion()) {
                 self.remove(target, current, after.as_ref());

@@ -8,7 +8,7 @@ use super::plan::{Plan, Write};
 use crate::objects::{self, meta};
 use crate::resources::Target;
 use crate::session::{code_of, core_path};
-use crate::suggested::KUBECTL;
+use crate::suggested;
 use crate::yaml_lines::remove;
 
 fn creates(write: &Write, resource: &str) -> bool {
@@ -34,7 +34,8 @@ pub(crate) fn resolve(plan: &mut Plan, nodes: &[Value], services: &[Value]) {
         {
             plan.unresolved(format!(
                 "{target} gets a new pod range and is cordoned, because node/{other} uses {range} now. \
-                 Restart its agent, then run: {KUBECTL} uncordon {name}"
+                 Restart its agent, then run: {}",
+ suggested::kubectl(format!("uncordon {name}"))
             ));
             remove(&mut write.earlier, "/spec", &["podCIDR", "podCIDRs"]);
             write.earlier["spec"]["unschedulable"] = true.into();

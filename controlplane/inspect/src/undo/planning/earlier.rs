@@ -14,8 +14,7 @@ use crate::desired::{begins_deletion, desired_state, is_users_edit};
 use crate::history_api::{Change, Extent, Filter, Operation};
 use crate::objects::{self, meta};
 use crate::resources::{CLAIMS, Target, VOLUMES};
-use crate::suggested::UNDO;
-use crate::{limits, times};
+use crate::{limits, suggested, times};
 
 #[derive(Clone)]
 pub(super) struct Earlier {
@@ -225,8 +224,8 @@ fn last_change<'a>(view: View<'a>, target: &Target, extent: &Extent) -> anyhow::
         }
         Some(change) => Ok(change),
         None if target.is("namespaces") => bail!(
-            "found no earlier state of {name} that a user changed; for the last action in it: {UNDO} -n {}",
-            target.name
+            "found no earlier state of {name} that a user changed; for the last action in it: {}",
+            suggested::undo(format!("-n {}", target.name))
         ),
         None => bail!("found no earlier state of {name} that a user changed; {}", extent.text()),
     }

@@ -14,7 +14,7 @@ use crate::history_api::Change;
 use crate::objects::{self, is_terminating, meta};
 use crate::resources::{DEFINITIONS, Target};
 use crate::session::core_path;
-use crate::suggested::UNDO;
+use crate::suggested;
 
 /// The served versions of each custom resource, so that its rules are compiled once.
 type Schemas = BTreeMap<String, Vec<Arc<Kind>>>;
@@ -104,7 +104,11 @@ impl Planner<'_> {
         for (kind, parent) in parents {
             let Some(parent) = parent.filter(|it| is_terminating(it)) else { continue };
             let name = format!("{kind}/{}", meta(parent, "name"));
-            anyhow::ensure!(is_undone(parent), "{name} is being deleted, too: {UNDO} {name}");
+            anyhow::ensure!(
+                is_undone(parent),
+                "{name} is being deleted, too: {}",
+                suggested::undo(&name)
+            );
             had_dry_run = false;
         }
         if had_dry_run || definition.is_err() && !is_custom(target) {

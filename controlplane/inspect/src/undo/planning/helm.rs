@@ -8,7 +8,7 @@ use kijabi_model::look::Look as _;
 use super::Planner;
 use crate::history_api::{Change, Filter, Operation};
 use crate::resources::Target;
-use crate::suggested::UNDO;
+use crate::suggested;
 
 /// The release and revision in the name of a record.
 pub(super) fn revision(name: &str) -> Option<(&str, u64)> {
@@ -48,9 +48,9 @@ impl<'a> Planner<'a> {
             };
             bail!(
                 "nothing was written, because Helm release {release} has a newer revision than {number}. \
-                 Take that back first ({UNDO} --action={}), or run: helm {command} -n {}",
-                newer.action_id,
-                record.namespace
+                 Take that back first ({}), or run: {}",
+                suggested::undo_action(&newer.action_id),
+                suggested::helm(format!("{command} -n {}", record.namespace))
             );
         }
         let current = self.view.find(&record.path())?.unwrap_or_default();

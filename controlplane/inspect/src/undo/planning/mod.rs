@@ -38,8 +38,7 @@ use crate::history_api::{Change, Extent, Operation};
 use crate::objects::{self, meta};
 use crate::resources::{CLAIMS, Catalog, DEFINITIONS, Target, VOLUMES};
 use crate::session::core_path;
-use crate::suggested::UNDO;
-use crate::{desired, times, yaml_lines};
+use crate::{desired, suggested, times, yaml_lines};
 
 /// What to undo.
 pub(super) enum Subject {
@@ -251,7 +250,10 @@ impl Planner<'_> {
     /// `None` if its CRD is gone.
     fn target_of(&mut self, change: &Change) -> Option<Target> {
         let (object, id) = (change.object(), &change.resource);
-        let note = format!("{object} needs its definition first: {UNDO} crd/{id}");
+        let note = format!(
+            "{object} needs its definition first: {}",
+            suggested::undo(format!("crd/{id}"))
+        );
         change.target(self.catalog).inspect_err(|_| self.plan.unresolved(note)).ok()
     }
 

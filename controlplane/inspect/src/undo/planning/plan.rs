@@ -11,8 +11,7 @@ use super::secrets;
 use super::volumes::Rescue;
 use crate::desired::{self, desired_state};
 use crate::resources::{CLAIMS, DEFINITIONS, Target, VOLUMES};
-use crate::suggested::{KUBECTL, UNDO, WHY};
-use crate::{objects, trash};
+use crate::{objects, suggested, trash};
 
 pub(crate) const RBAC: &str = "rbac.authorization.k8s.io";
 pub(crate) const ADMISSION: &str = "admissionregistration.k8s.io";
@@ -200,14 +199,14 @@ impl Plan {
 
     /// Like `unresolved`, for an object that needs an undo of its own.
     pub(crate) fn advise(&mut self, target: &Target, text: &str) {
-        self.unresolved(format!("{target} {text}: {UNDO} {}", target.arguments()));
+        self.unresolved(format!("{target} {text}: {}", suggested::undo(target.arguments())));
     }
 
     /// Notes a new object that is not deleted.
     pub(super) fn keep(&mut self, target: Target, object: Value, why: &str) {
         let note = format!("{target} is new, but stays: {why}");
         if self.rewinds && !target.is(CLAIMS) {
-            let note = format!("{note}; to delete it: {KUBECTL} delete {}", target.arguments());
+            let note = format!("{note}; to delete it: {}", suggested::delete(target.arguments()));
             self.undeleted.push((objects::meta(&object, "uid").into(), note));
         } else {
             self.leave(note);
@@ -264,14 +263,14 @@ impl Plan {
     pub(crate) fn next(&self, terminating: &Target) -> String {
         if self.holders.is_empty() {
             return format!(
-                "Once it is gone (`{WHY} {}`): {}",
-                terminating.arguments(),
+                "Once it is gone (`{}`): {}",
+                suggested::why(terminating.arguments()),
                 self.resume_command
             );
         }
-        let deletions = self.holders.keys().map(|pod| format!("{KUBECTL} delete {pod}"));
+        let deletions = self.holders.keys().map(suggested::delete);
         let yes = if self.is_confirmed { " --yes" } else { "" };
-        let bare = self.holders.iter().filter(|it| !it.1).map(|it| format!("{UNDO} {}{yes}", it.0));
+        let bare = self.holders.iter().filter(|it| !it.1).map(|it| suggested::undo(it.0) + yes);
         let line = deletions
             .chain([self.resume_command.clone()])
             .chain(bare)

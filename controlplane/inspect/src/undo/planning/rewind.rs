@@ -16,7 +16,7 @@ use crate::history_api::{Change, Operation};
 use crate::objects::{self, Health, is_terminating, meta};
 use crate::resources::{CLAIMS, Target, VOLUMES};
 use crate::session::core_path;
-use crate::suggested::KUBECTL;
+use crate::suggested;
 use crate::times::shifted;
 
 impl Planner<'_> {
@@ -71,7 +71,7 @@ impl Planner<'_> {
             let command = match sides {
                 [Ok(Some(then)), Ok(Some(now))] if !differs(&now, &then) => continue,
                 [Ok(Some(_)), _] => target.command_for(self.time),
-                [Ok(None), Ok(Some(_))] => format!("{KUBECTL} delete {}", target.arguments()),
+                [Ok(None), Ok(Some(_))] => suggested::delete(target.arguments()),
                 _ => continue,
             };
             self.plan.unresolved(format!("{target} is outside the namespace, but the same action changed it; to take that back: {command}"));

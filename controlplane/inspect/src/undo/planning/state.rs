@@ -14,7 +14,7 @@ use crate::desired::{self, begins_deletion, desired_state};
 use crate::history_api::{Change, Filter, Operation};
 use crate::objects::meta;
 use crate::resources::Target;
-use crate::suggested::KUBECTL;
+use crate::suggested;
 
 /// The kinds whose pod template is at this pointer.
 const WORKLOADS: [(&str, &str); 4] = [
@@ -75,7 +75,7 @@ impl<'a> Planner<'a> {
         };
         let what = if is_unknown { "a change of an unknown author" } else { "a program's change" };
         let command = match then {
-            Ok(None) => format!("{KUBECTL} delete {}", target.arguments()),
+            Ok(None) => suggested::delete(target.arguments()),
             _ => target.command_for(self.time),
         };
         let note = format!("{target} keeps {what}. If that is safe to take back: {command}");

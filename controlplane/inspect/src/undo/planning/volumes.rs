@@ -21,8 +21,7 @@ use crate::history_api::Filter;
 use crate::objects::{self, is_terminating, meta};
 use crate::resources::{CLAIMS, DEFINITIONS, Target, VOLUMES};
 use crate::session::{code_of, core_path};
-use crate::suggested::UNDO;
-use crate::{limits, trash, yaml_lines};
+use crate::{limits, suggested, trash, yaml_lines};
 
 pub(crate) const POLICY: &str = "persistentVolumeReclaimPolicy";
 pub(super) const RETENTION: &str = "persistentVolumeClaimRetentionPolicy";
@@ -221,7 +220,8 @@ impl Planner<'_> {
                 let is_trimmed = code_of(&error) == Some(400);
                 if is_trimmed {
                     self.plan.unresolved(format!(
-                        "the history has dropped the claims of {target}; `kijabi trash -A` shows those that are kept"
+                        "the history has dropped the claims of {target}; `{}` shows those that are kept",
+                        suggested::kijabi("trash -A")
                     ));
                 } else {
                     self.plan.leave(format!("claims were not examined: {error}"));
@@ -357,7 +357,8 @@ impl Planner<'_> {
                 format!("gets its old volume {name} back from the trash")
             }
             VolumeState::Deleted => {
-                format!("waits for its retained volume, whose object was deleted: {UNDO} pv/{name}")
+                let command = suggested::undo(crate::terminal::quoted(&format!("pv/{name}")));
+                format!("waits for its retained volume, whose object was deleted: {command}")
             }
             VolumeState::Unknown => format!(
                 "asks for its old volume {name}, which you may not read ({}). It stays pending until \

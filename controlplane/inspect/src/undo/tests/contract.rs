@@ -166,8 +166,9 @@ async fn undo(
     let last_request = tokio::time::Instant::now();
     let server =
         Arc::new(Mutex::new(Server { model: model.clone(), pace, writes_left, last_request }));
-    let mut report = Report::new(&args);
-    let outcome = Box::pin(crate::undo::undo(&session(server.clone()), &args, &mut report)).await;
+    let session = session(server.clone());
+    let mut report = Report::new(&args, &session);
+    let outcome = Box::pin(crate::undo::undo(&session, &args, &mut report)).await;
     let server = server.lock();
     model.clone_from(&server.model);
     if server.writes_left == 0 {

@@ -63,7 +63,13 @@ pub(super) fn session(server: Arc<Mutex<Server>>) -> Session {
         }
     });
     let client = kube::Client::new(service, "shop");
-    Session { client, server: "model".into(), namespace: "shop".into(), at: None }
+    Session {
+        client,
+        server: "model".into(),
+        context: "test".into(),
+        namespace: "shop".into(),
+        at: None,
+    }
 }
 
 impl Server {

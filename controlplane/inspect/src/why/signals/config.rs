@@ -9,8 +9,7 @@ use super::{Facts, RECENT_SECONDS, Reason, Report, Severity, pod};
 use crate::objects::{self, meta};
 use crate::resources::Target;
 use crate::session::{core_path, prefix_at};
-use crate::suggested::KUBECTL;
-use crate::{limits, times};
+use crate::{limits, suggested, times};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Consumption {
@@ -154,10 +153,8 @@ fn restart(pod: &Value) -> Option<String> {
     let (kind, name) = pod::workload_of(pod)
         .filter(|it| ["Deployment", "StatefulSet", "DaemonSet"].contains(&it.0))?;
     let workload = crate::terminal::quoted(&format!("{}/{name}", kind.to_lowercase()));
-    Some(format!(
-        "to start new pods: {KUBECTL} rollout restart {workload} -n {}",
-        meta(pod, "namespace")
-    ))
+    let arguments = format!("rollout restart {workload} -n {}", meta(pod, "namespace"));
+    Some(format!("to start new pods: {}", suggested::kubectl(arguments)))
 }
 
 /// When the data may last have changed, and by which field manager.

@@ -164,7 +164,7 @@ fn warning(facts: &Facts, pod: &Value, event: &Value, depth: Depth, report: &mut
             let text = format!(
                 "pod/{name} lost its readiness {}: {}",
                 how_often(lost.len() as i64, age),
-                event.text("message").trim()
+                crate::suggested::relayed(event.text("message").trim())
             );
             let severity = Severity::Hint.when(lost.len() > 1 || age < 5 * MINUTE, Severity::Note);
             return report.add(

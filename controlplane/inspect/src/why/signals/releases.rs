@@ -6,6 +6,7 @@ use serde_json::Value;
 use super::{Facts, MINUTE, Reason, Report, Severity};
 use crate::objects::{self, meta};
 use crate::session::{core_path, with_query};
+use crate::suggested;
 
 /// Helm's default timeout, in seconds.
 const TIMEOUT: i64 = 5 * MINUTE;
@@ -48,8 +49,9 @@ pub(super) fn check(facts: &Facts, object: &Value, report: &mut Report) {
         return;
     };
     let details = [format!(
-        "it began at {}; see: helm history {name} -n {namespace}",
-        meta(latest, "creationTimestamp")
+        "it began at {}; see: {}",
+        meta(latest, "creationTimestamp"),
+        suggested::helm(format!("history {name} -n {namespace}"))
     )];
     report.signals.push((severity, format!("Helm release {name}"), Reason::with(text, details)));
 }
