@@ -6,6 +6,7 @@ use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Seek as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -24,7 +25,11 @@ const ABANDONED_SECONDS: i64 = 3_600;
 pub struct Folder {
     location: Location,
     place: Place,
+    guard: Option<Guard>,
 }
+
+/// Fails if nothing may be written. It may block.
+type Guard = Arc<dyn Fn() -> anyhow::Result<()> + Send + Sync>;
 
 #[derive(Clone)]
 enum Place {
@@ -39,7 +44,18 @@ impl Folder {
             Location::File(path) => Place::Directory(path.clone()),
             Location::Object { bucket, .. } => Place::Bucket(Bucket::open(bucket, variables)?),
         };
-        Ok(Self { location: location.clone(), place })
+        Ok(Self { location: location.clone(), place, guard: None })
+    }
+
+    /// Asks `guard` before each write, which fails with its error. It may block.
+    #[must_use]
+    pub fn guarded(self, guard: impl Fn() -> anyhow::Result<()> + Send + Sync + 'static) -> Self {
+        Self { guard: Some(Arc::new(guard)), ..self }
+    }
+
+    async fn ask_guard(&self) -> anyhow::Result<()> {
+        let Some(guard) = self.guard.clone() else { return Ok(()) };
+        tasks::blocking(move || guard()).await?
     }
 
     /// Where it is.
@@ -103,6 +119,7 @@ impl Folder {
 
     /// Writes a new file. Returns false if the name is taken.
     pub async fn create(&self, name: &str, content: Bytes) -> anyhow::Result<bool> {
+        self.ask_guard().await?;
         match &self.place {
             Place::Directory(path) => at(path.join(name), move |it| create(it, &content[..])).await,
             Place::Bucket(bucket) => bucket.create(&self.key(name), content).await,
@@ -112,6 +129,7 @@ impl Folder {
 
     /// Copies a file of any size from its start, under a name that nobody else uses.
     pub async fn upload(&self, name: &str, mut file: File) -> anyhow::Result<()> {
+        self.ask_guard().await?;
         file.rewind()?;
         match &self.place {
             Place::Directory(path) => at(path.join(name), |it| create(it, file).map(drop)).await,
@@ -122,6 +140,7 @@ impl Folder {
 
     /// Writes a file, whether it exists or not. Creates the directory.
     pub async fn replace(&self, name: &str, content: Bytes) -> anyhow::Result<()> {
+        self.ask_guard().await?;
         let object = content.clone();
         let replace = move |path: &Path| {
             DirBuilder::new().recursive(true).mode(0o700).create(parent(path))?;

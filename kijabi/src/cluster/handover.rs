@@ -23,7 +23,7 @@ pub(crate) struct Handover {
     pub(crate) document: Option<Document>,
     /// The names of that machine's own settings.
     pub(crate) left_out: Vec<String>,
-    /// In a backup, the destination of the schedule, which is left out.
+    /// In a backup, the destination of the schedule, which only its store has in full.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) backups_to: Option<String>,
     /// The same for the archive.

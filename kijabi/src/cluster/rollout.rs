@@ -16,7 +16,7 @@ use crate::machine::applied::Document;
 use crate::machine::layout;
 use crate::machine::sealed::CertificateKey;
 
-const KEY: &str = "/kijabi/settings";
+pub(crate) const KEY: &str = "/kijabi/settings";
 /// A machine that has not ended its turn by then counts as failed. Its own trial ends sooner.
 pub(crate) const TURN_TIMEOUT: Duration = Duration::from_secs(220);
 

@@ -55,6 +55,8 @@ const OWN: [(&str, &[&str]); 6] = [
             "restore.new",
             "backup.lock",
             "backup.last",
+            "backup-dir.known",
+            "archive-dir.known",
             "backup.snapshot",
             "backup.history",
             "backup.upload",

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::Node;
-use kijabi_bucket::Folder;
+use kijabi_bucket::{Folder, Location};
 use kijabi_common::clock;
 use kube::Api;
 use tokio::time::sleep;
 
 use super::{from_flags, preflight, prune};
+use crate::backup::cluster::destination;
 use crate::cli::machine::Machine;
 use crate::cluster::report;
 use crate::cluster::rollout::{Slot, TURN_TIMEOUT};
@@ -266,7 +267,10 @@ async fn check(now: &Configuration, edits: &Values, dry_run: bool) -> anyhow::Re
     if let Some(archive) = plane.archive.as_ref().filter(|_| edits.contains_key(table::ARCHIVE)) {
         let folder = Folder::open(&archive.folder, &archive.s3)?;
         folder.list().await.context("--archive-dir")?;
-        if !dry_run {
+        let before = now.settings.control_plane.as_ref().and_then(|it| it.archive.as_ref());
+        // The disk of a directory that stays may be away.
+        let stays = before.is_some_and(|it| it.folder == archive.folder);
+        if !(dry_run || stays && matches!(archive.folder, Location::File(_))) {
             kijabi_archive::probe(&folder).await.context("--archive-dir")?;
         }
     }
@@ -340,6 +344,7 @@ async fn plan(now: &Configuration, edits: &Values) -> anyhow::Result<Vec<String>
 async fn change_cluster(data: &Path, edits: &Values, queue: &[String]) -> anyhow::Result<()> {
     let version = when_idle(data, "settings", async |slot, rollout| {
         let mut rollout = rollout.context("the store has no settings yet")?;
+        destination::note_edits(data, &slot.store, &rollout.settings.values, edits).await?;
         rollout.next = Some(rollout.settings.clone().changed(edits));
         rollout.queue = queue.to_vec();
         slot.write(&mut rollout).await?;

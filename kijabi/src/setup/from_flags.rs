@@ -236,12 +236,13 @@ pub(super) fn of_backup(
     let handover: Handover = serde_json::from_str(text).context(handover::NAME)?;
     handover.warn_of_differences();
     let Handover { mut values, mut left_out, backups_to, archived_to, .. } = handover;
-    if let Some(folder) = backups_to {
+    let is_copy = cluster_backup::original::is_waived(&machine.ignore_preflight_errors);
+    if let Some(folder) = backups_to.filter(|_| is_copy) {
         warn_not_resumed(machine, &folder);
     }
-    if let Some(folder) = archived_to.filter(|_| machine.archive_dir.is_none()) {
+    if let Some(folder) = archived_to.filter(|_| is_copy && machine.archive_dir.is_none()) {
         say(format_args!(
-            "[restore] the archive in {folder} is not resumed: see `kijabi settings set --archive-dir {folder}`"
+            "[restore] the archive in {folder} is not resumed: see `kijabi settings set --archive-dir`"
         ));
     }
     let mut files = Configuration::new(backup, settings.clone());
@@ -261,11 +262,13 @@ pub(super) fn of_backup(
     }
     values.extend(files.values());
     values.retain(|name, _| !table::find(name).is_ok_and(|it| it.is_described()));
-    if cluster_backup::original::is_waived(&machine.ignore_preflight_errors) {
+    if is_copy {
         // A copy must not write into the original's other stores.
         left_out.extend(values.keys().filter(|it| it.ends_with("-servers-overrides")).cloned());
         values.retain(|name, _| !name.ends_with("-servers-overrides"));
     }
+    // The schedule comes from the backup's store.
+    left_out.retain(|name| name != table::BACKUP);
     left_out.retain(|name| !values.contains_key(name) && !machine.given.contains(name));
     if !left_out.is_empty() {
         let whose = &saved.description.node_name;
@@ -338,7 +341,7 @@ pub(super) fn complete_schedule(
 }
 
 /// The same for an archive.
-fn complete_archive(plane: &mut ControlPlane, old: Option<&Archive>) {
+pub(super) fn complete_archive(plane: &mut ControlPlane, old: Option<&Archive>) {
     let Some((new, old)) = plane.archive.as_mut().zip(old) else { return };
     if new.folder == old.folder {
         new.keep = new.keep.take().or_else(|| old.keep.clone());

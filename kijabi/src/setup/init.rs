@@ -266,13 +266,19 @@ async fn prepare(args: &flags::Init, data: &Path) -> anyhow::Result<Settings> {
         return Ok(Settings::of_machine(data)?.1);
     }
     say(format_args!("[preflight] checking this machine"));
-    let all = configure(args, data, old, backup)?;
+    let mut all = configure(args, data, old, backup)?;
     let _held = lock::hold(data)?;
     check_others(args, &all, backup).await?;
+    cluster_backup::destination::forget_all(data);
     match (backup, old) {
         (Some(backup), _) => {
             let ignored = &args.machine.ignore_preflight_errors;
-            cluster_backup::restore::on_new_machine(backup, &all, ignored).await?;
+            let resumed = cluster_backup::restore::on_new_machine(backup, &all, ignored).await?;
+            if let Some(plane) = &mut all.settings.control_plane {
+                from_flags::complete_schedule(&args.machine, plane, resumed.schedule.as_ref());
+                from_flags::complete_archive(plane, resumed.archive.as_ref());
+                resumed.apply(data, plane)?;
+            }
         }
         (None, Some(old)) => old.take_over(data, &all.settings)?,
         (None, None) => cluster_backup::reject_leftovers(data)?,

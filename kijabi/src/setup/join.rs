@@ -378,6 +378,7 @@ async fn prepare(args: &flags::Join, data: &Path) -> anyhow::Result<()> {
         settings.api_servers = servers;
         join_store(args, data, &client, settings).await?;
         applied.save(data)?;
+        crate::backup::cluster::destination::forget_all(data);
     } else {
         let signed = csr::sign(&client, &settings.node_name, Purpose::Client).await?;
         let node = node_client(&server, &ca_pem, &signed)?;

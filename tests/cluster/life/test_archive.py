@@ -46,7 +46,7 @@ def test_all_masters_are_lost_after_a_rotation_of_the_encryption_key(cluster, ma
 
     heir = cluster.new_machine()
     said = heir.run(heir.setup_command(f"kijabi init --from-backup {place}"))
-    assert words(heir) == ["early", "late"] and f"--archive-dir {place}`" in said, said
+    assert words(heir) == ["early", "late"] and f"archive-dir is {place}, as before" in said, said
     heir.run(f"kijabi recover --force --from-backup {place} --to {before}")
     assert words(heir) == ["early"]
 
@@ -124,10 +124,10 @@ def test_damaged_keys_and_a_failing_destination_do_no_harm(cluster):
 
     assert "--archive-dir" in master.attempt("kijabi settings set --archive-dir /proc/archive")[1]
     place.rename(place.with_name("unmounted"))
-    complains(cluster, master, "its files disappeared")
+    master.run(complains(cluster, master, "is not the directory that was set").split("`")[1])
 
     # Opening a pipe hangs, like a dead mount.
-    last = eventually(lambda: max(place.glob("*.segment")))
+    last = eventually(lambda: max(place.glob("*.segment"), default=None))
     os.mkfifo(last.with_stem(str(int(last.stem) + 2).zfill(len(last.stem))))
     complains(cluster, master, "s behind")
     master.run("kijabi settings unset archive-dir")

@@ -137,7 +137,7 @@ def test_a_join_a_change_and_a_restore(cluster, table):
     heir = cluster.new_machine()
     said = heir.run(heir.setup_command(f"kijabi init --from-backup {backup}"))
     assert saved(heir, restored) == backed_up and "public-interface" in said, said
-    assert saved(heir, shared)["backup-dir"] == "None" and "/run/one are not resumed" in said, said
+    assert "/run/one" in saved(heir, shared)["backup-dir"] and "/run/archive1, as before" in said, said
 
 
 @long

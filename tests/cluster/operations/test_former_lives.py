@@ -219,6 +219,9 @@ def test_backups_outlive_their_machine_and_their_failures_are_reported(tmp_path)
         for name in (SECOND, THIRD):
             complains(lab, name, "the last scheduled backup on")
         place.unlink()
+        complains(lab, THIRD, "is not the directory that was set")
+        place.mkdir()
+        (place / ".kijabi-destination").touch()
         lab.healthy(THIRD)
         assert list(place.glob("cluster-*.tar"))
 

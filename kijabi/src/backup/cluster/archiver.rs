@@ -12,10 +12,13 @@ use kijabi_archive::{Archiver, Metrics, Options};
 use kijabi_bucket::Folder;
 use kijabi_common::tasks::Shutdown;
 use kijabi_store::backup::flags::ARCHIVE_MAX_LAG;
+use parking_lot::Mutex;
 
+use super::destination::{Absent, Destination, LOOK_TIMEOUT};
 use crate::cluster::access::Access;
 use crate::machine::layout;
 use crate::machine::settings::Archive;
+use crate::machine::table::ARCHIVE;
 
 /// Beyond this lag, `kijabi status` reports a problem. A restart or an election takes less.
 const PROBLEM_LAG: Duration = Duration::from_secs(60);
@@ -23,6 +26,8 @@ const PROBLEM_LAG: Duration = Duration::from_secs(60);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 static METRICS: OnceLock<Metrics> = OnceLock::new();
+/// Why the directory is not written to.
+static ABSENCE: Mutex<Option<String>> = Mutex::new(None);
 
 pub(crate) async fn run(
     (data, settings): (PathBuf, Archive),
@@ -35,11 +40,19 @@ pub(crate) async fn run(
         keep: settings.window()?,
         max_lag: ARCHIVE_MAX_LAG,
         work_dir: data.clone(),
-        attach: Some(super::moment::attachments(data)),
+        attach: Some(super::moment::attachments(data.clone())),
     };
-    let archiver = Archiver::new(Folder::open(&settings.folder, &settings.s3)?, options, metrics);
+    let mut folder = Folder::open(&settings.folder, &settings.s3)?;
+    let destination = Destination::new(&data, ARCHIVE, &settings.folder);
+    if let Some(destination) = destination.clone() {
+        // Only so that the first write finds the marker; `watch` tries again and reports.
+        _ = tokio::time::timeout(LOOK_TIMEOUT, destination.admit()).await;
+        folder = folder.guarded(move || destination.confirm());
+    }
+    let archiver = Archiver::new(folder, options, metrics);
     tokio::select! {
         () = archiver.run(&stop) => {}
+        () = watch(destination) => {}
         () = stop.wait().then(|()| tokio::time::sleep(STOP_TIMEOUT)) => {
             tracing::warn!("the archive's destination does not answer; its last revisions are not written");
         }
@@ -47,7 +60,22 @@ pub(crate) async fn run(
     Ok(())
 }
 
+/// Admits the directory whenever it returns, and notes when it is away. It never ends.
+async fn watch(destination: Option<Destination>) {
+    let Some(destination) = destination else { return std::future::pending().await };
+    loop {
+        if let Err(error) = destination.admit().await {
+            // Other failures show as the archive's lag, if they last.
+            *ABSENCE.lock() = error.is::<Absent>().then(|| error.to_string());
+            destination.returned().await;
+        }
+        *ABSENCE.lock() = None;
+        destination.lost().await;
+    }
+}
+
 /// What is wrong with the archive, as this process sees it.
 pub(crate) fn problem() -> Option<String> {
-    METRICS.get()?.problem(PROBLEM_LAG)
+    let absence = ABSENCE.lock().clone();
+    absence.or_else(|| METRICS.get()?.problem(PROBLEM_LAG))
 }

@@ -5,6 +5,7 @@
 
 mod archive;
 pub(crate) mod archiver;
+pub(crate) mod destination;
 mod history;
 mod last;
 pub(crate) mod legacy;
@@ -14,6 +15,7 @@ pub(crate) mod original;
 mod readable;
 pub(crate) mod record;
 pub(crate) mod restore;
+pub(crate) mod resumed;
 pub(crate) mod retention;
 mod schedule;
 pub(crate) mod setting;
@@ -37,6 +39,7 @@ use kube::api::{DeleteParams, ListParams};
 use kube::{Api, Client};
 
 use self::archive::Contents;
+use self::destination::Destination;
 use crate::cli::machine as flags;
 use crate::cluster::access::Access;
 use crate::cluster::handover::{self, Handover};
@@ -90,15 +93,17 @@ pub(crate) async fn save(
     to: &Location,
     given: &Variables,
 ) -> anyhow::Result<FileStatus> {
-    save_as(data, to, given, None).await
+    save_as(data, to, given, None, None).await
 }
 
-/// Like `save`, and records the cluster whose schedule may prune the file.
+/// Like `save`, and records the cluster whose schedule may prune the file. It fails if `destination`
+/// has gone by the time that the file is written.
 async fn save_as(
     data: &Path,
     to: &Location,
     given: &Variables,
     owner: Option<String>,
+    destination: Option<Destination>,
 ) -> anyhow::Result<FileStatus> {
     let (read, wanted) = (data.to_owned(), data.join(LOCK));
     let prepared = tasks::blocking(move || {
@@ -133,7 +138,8 @@ async fn save_as(
     };
     let (from, packed) = (data.to_owned(), file.clone());
     let written = tasks::blocking(move || {
-        let written = pack(&from, description, keys, &snapshot, &packed);
+        let is_there = destination.as_ref().map_or(Ok(()), Destination::confirm);
+        let written = is_there.and_then(|()| pack(&from, description, keys, &snapshot, &packed));
         let _ = std::fs::remove_file(&snapshot);
         written
     });
@@ -226,7 +232,7 @@ fn files(data: &Path, keys: key_files::Files) -> anyhow::Result<BTreeMap<String,
     let mut handover = Handover::of(data)?;
     // It is a file of its own, as 0.3.0 expects.
     handover.values.remove(table::SCHEDULER);
-    // A restore elsewhere must not write among the original's backups.
+    // A clone must not write among the original's backups.
     handover.backups_to = setting::of(&handover.values)?.map(|it| it.folder.to_string());
     handover.left_out.extend(handover.values.remove_entry(table::BACKUP).map(|it| it.0));
     let archive = handover.values.remove(table::ARCHIVE);
@@ -292,7 +298,7 @@ pub(crate) async fn fetch(
 
 /// Restores a backup into an empty scratch directory.
 pub(crate) fn restore_for_drill(from: &Path, data: &Path) -> anyhow::Result<()> {
-    let files = restore_in(data, from, None)?;
+    let (files, _) = restore_in(data, from, None)?;
     history::restore(&data.join(UNPACKED), data)?;
     sealed::write_files(&data.join(layout::PKI_DIR), &files)
 }
@@ -325,20 +331,24 @@ pub(crate) async fn copy_store(data: &Path, settings: &Settings) -> anyhow::Resu
     Ok(())
 }
 
-/// Builds the backup's store in `staging`, and returns its keys by their names in the PKI directory.
+/// Builds the backup's store in `staging`, and returns its keys by their names in the PKI directory,
+/// and its destinations.
 fn restore_in(
     staging: &Path,
     from: &Path,
     settings: Option<&Settings>,
-) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
+) -> anyhow::Result<(key_files::Files, resumed::Saved)> {
     let snapshot = staging.join(UNPACKED);
     let contents = archive::unpack(from, &snapshot)?;
     let import = Import { path: snapshot.clone(), wal_dir: None, check: HashCheck::Required };
+    let source = import.open()?;
+    let saved = resumed::Saved::read(&source, &contents)?;
     // The old cluster may have taken writes after the backup.
     let made = match settings {
-        Some(settings) => make_store(staging, &import.open()?, settings, true)?,
-        None => make_member(staging, &import.open()?, ("default", "http://localhost:2380"), true)?,
+        Some(settings) => make_store(staging, &source, settings, true)?,
+        None => make_member(staging, &source, ("default", "http://localhost:2380"), true)?,
     };
+    drop(source);
     std::fs::remove_file(&snapshot).context("the unpacked snapshot cannot be removed")?;
     let files = contents.files.into_iter();
     let files = files.filter_map(|(name, bytes)| Some((name.strip_prefix("pki/")?.into(), bytes)));
@@ -347,7 +357,7 @@ fn restore_in(
         "[restore] {} revisions of keys are here, as {node_name} saved them at {time}",
         made.rows
     ));
-    Ok(files.collect())
+    Ok((files.collect(), saved))
 }
 
 /// Creates a single-member store from `source`. If the old store may have taken later writes, the

@@ -7,6 +7,7 @@ use kijabi_apiserver::storage::Encryption;
 use kijabi_common::clock;
 use kijabi_pki::write_private;
 
+use super::resumed::Resumed;
 use super::{UNPACKED, history, original, readable, restore_in, staging};
 use crate::machine::configuration::Configuration;
 use crate::machine::key_files::{self, Files};
@@ -19,27 +20,32 @@ pub(crate) struct Keys(Files);
 /// Restores the keys and stages the store of the backup `from`. Call [`super::commit_staged`] once
 /// the settings are saved. `ignored` are the names of checks.
 ///
-/// A copy that will run beside the original gets none of its CAs, so that neither trusts the other.
+/// A copy that will run beside the original gets none of its CAs, so that neither trusts the other,
+/// and none of its destinations, which are returned otherwise.
 pub(crate) async fn on_new_machine(
     from: &Path,
     all: &Configuration,
     ignored: &[String],
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Resumed> {
     let (data, pki) = (&all.data, all.data.join(layout::PKI_DIR));
-    let files = staging::staged(data, |it| restore_in(it, from, Some(&all.settings)))?;
+    let (files, saved) = staging::staged(data, |it| restore_in(it, from, Some(&all.settings)))?;
     let finished = async {
         let managed = files.get(encryption::FILE).cloned();
         let managed = managed.or_else(|| key_files::read(&pki, encryption::FILE));
         readable::check(all, managed, ignored).await?;
         history::restore(&staging::staging(data).join(UNPACKED), data)?;
         if !original::is_waived(ignored) {
-            return sealed::write_files(&pki, &files);
+            sealed::write_files(&pki, &files)?;
+            return saved.open(&pki);
         }
         say(format_args!(
             "[restore] this copy gets new CAs: the original's nodes and kubeconfigs do not work with it"
         ));
         let kept = ["sa.key", "sa.pub", encryption::FILE].map(|name| files.get_key_value(name));
-        kept.into_iter().flatten().try_for_each(|(name, text)| sealed::write_file(&pki, name, text))
+        for (name, text) in kept.into_iter().flatten() {
+            sealed::write_file(&pki, name, text)?;
+        }
+        Ok(Resumed::default())
     };
     finished.await.inspect_err(|_| staging::discard(data))
 }
@@ -52,7 +58,7 @@ pub(crate) async fn stage_in_place(
     ignored: &[String],
 ) -> anyhow::Result<Keys> {
     let data = &all.data;
-    let saved = staging::beside(data, |it| restore_in(it, from, Some(&all.settings)))?;
+    let (saved, _) = staging::beside(data, |it| restore_in(it, from, Some(&all.settings)))?;
     let checked = async {
         let keys = Keys::choose(&data.join(layout::PKI_DIR), &saved)?;
         readable::check(all, keys.0.get(encryption::FILE).cloned(), ignored).await?;

@@ -22,12 +22,14 @@ use kijabi_common::tasks::Shutdown;
 use kube::{Api, Client};
 use prometheus::{IntCounter, IntGauge};
 
+use super::destination::{Absent, Destination};
 use super::{LastBackup, archive, record, setting};
 use crate::cluster::access::Access;
 use crate::cluster::bootstrap_token;
 use crate::cluster::store::Client as StoreClient;
 use crate::machine::api;
 use crate::machine::settings::Schedule;
+use crate::machine::table::BACKUP;
 
 /// The Lease of the machine that makes backups.
 pub(super) const LEASE: &str = "kijabi-backup";
@@ -73,6 +75,8 @@ pub(crate) struct BackupRunner {
     schedule: Schedule,
     keep: usize,
     every: Duration,
+    /// A directory that was set. The default one is created whenever it is missing.
+    destination: Option<Destination>,
 }
 
 impl BackupRunner {
@@ -83,6 +87,8 @@ impl BackupRunner {
             schedule: schedule.clone(),
             keep: usize::try_from(schedule.keep).unwrap_or(usize::MAX).max(1),
             every: every(&schedule.every)?,
+            destination: Destination::new(data, BACKUP, &schedule.folder)
+                .filter(|_| !is_local(schedule, data)),
         })
     }
 
@@ -90,8 +96,13 @@ impl BackupRunner {
     pub(crate) async fn run(self, client: Client, holder: String, shutdown: Shutdown) {
         // Export both metrics from the start, so that alerts can rely on them.
         FAILURES.inc_by(0);
+        let last = async {
+            // Also without the Lease, because this machine may have the only evidence of the directory.
+            _ = self.admit().await;
+            self.last().await
+        };
         let last = tokio::select! {
-            last = self.last() => last,
+            last = last => last,
             () = shutdown.wait() => return,
         };
         LAST.set(last.map_or(0, |(last, _)| last.as_second()));
@@ -137,12 +148,20 @@ impl BackupRunner {
                     tracing::info!(file = %saved, "the cluster was backed up");
                     self.publish(None).await;
                     // The file may be moved away or overwritten at once, which makes the next one due.
-                    tokio::time::sleep(self.every.min(RETRY_MAX) / 2).await;
+                    self.pause(self.every.min(RETRY_MAX) / 2).await;
                 }
                 Err(error) => {
                     self.report_failure(events, &error);
                     self.publish(Some(format!("{error:#}"))).await;
-                    tokio::time::sleep(self.every.min(RETRY_MAX)).await;
+                    let pause = self.every.min(RETRY_MAX);
+                    match self.destination.as_ref().filter(|_| error.is::<Absent>()) {
+                        Some(absent) => {
+                            _ = tokio::time::timeout(pause, absent.returned()).await;
+                            // It may return with a recent backup, which would leave the failure.
+                            is_owed = true;
+                        }
+                        None => tokio::time::sleep(pause).await,
+                    }
                 }
             }
         }
@@ -191,14 +210,18 @@ impl BackupRunner {
 
     async fn save_when_due(&self, is_owed: bool) -> anyhow::Result<Location> {
         let owner = self.owner().await.context("cannot identify the cluster")?;
+        self.admit().await?;
         let last = self.made_by(&owner, 1).await?.pop().map(|(last, _)| last);
-        tokio::time::sleep(self.wait(last.filter(|_| !is_owed), time::now())).await;
+        self.pause(self.wait(last.filter(|_| !is_owed), time::now())).await;
         let file = self.schedule.folder.join(&self.free_name().await?);
-        if let Location::File(folder) = &self.schedule.folder {
+        self.admit().await?;
+        if let (Location::File(folder), None) = (&self.schedule.folder, &self.destination) {
             let made = tokio::fs::create_dir_all(folder).await;
             made.with_context(|| format!("cannot create {}", folder.display()))?;
         }
-        super::save_as(&self.data, &file, &self.schedule.s3, Some(owner.clone())).await?;
+        let destination = self.destination.clone();
+        super::save_as(&self.data, &file, &self.schedule.s3, Some(owner.clone()), destination)
+            .await?;
         let all = self.made_by(&owner, usize::MAX).await?;
         let is_default = is_local(&self.schedule, &self.data);
         if !setting::is_undisputed(&self.data, &self.schedule, is_default).await.unwrap_or(false) {
@@ -212,6 +235,19 @@ impl BackupRunner {
             }
         }
         Ok(file)
+    }
+
+    /// Ends early if the directory disappears, so that this is reported before a backup is due.
+    async fn pause(&self, length: Duration) {
+        match &self.destination {
+            Some(destination) => _ = tokio::time::timeout(length, destination.lost()).await,
+            None => tokio::time::sleep(length).await,
+        }
+    }
+
+    async fn admit(&self) -> anyhow::Result<()> {
+        let Some(destination) = &self.destination else { return Ok(()) };
+        destination.admit().await
     }
 
     /// Names this cluster in its backups. A new cluster at the same address has the same store id, and
@@ -302,7 +338,7 @@ impl BackupRunner {
     }
 }
 
-fn time_of(name: &str) -> Option<Timestamp> {
+pub(super) fn time_of(name: &str) -> Option<Timestamp> {
     Some(DateTime::strptime(NAME, name).ok()?.to_zoned(TimeZone::UTC).ok()?.timestamp())
 }
 

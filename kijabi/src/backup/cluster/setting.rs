@@ -10,6 +10,7 @@ use anyhow::Context as _;
 use serde::Deserialize as _;
 use serde_json::json;
 
+use super::destination::Destination;
 use super::legacy::Published;
 use super::{every, record, retention};
 use crate::cluster::rollout::{Rollout, Slot};
@@ -94,6 +95,9 @@ pub(crate) async fn reconcile(
     {
         // A machine that joins or was off could not ask for the number, and may have a default.
         retention::raise(&slot.store, new).await?;
+        if !is_recovered && let Some(set) = Destination::new(data, BACKUP, &new.folder) {
+            set.note_set(&slot.store).await?;
+        }
     }
     if cluster != before || is_recovered {
         put(&mut rollout.settings.values, cluster.as_ref());

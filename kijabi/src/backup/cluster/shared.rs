@@ -9,7 +9,7 @@ use kijabi_common::tasks::Shutdown;
 use kube::Client;
 
 use super::schedule::{default_schedule, is_local};
-use super::{BackupRunner, legacy, record, retention, setting};
+use super::{BackupRunner, destination, legacy, record, retention, setting};
 use crate::cluster::rollout::Slot;
 use crate::machine::applied::Applied;
 use crate::machine::settings::{Schedule, Settings};
@@ -46,6 +46,7 @@ impl Backups {
         holder: String,
     ) -> anyhow::Result<Self> {
         settings.plane()?.backup.as_ref().map(|own| super::every(&own.every)).transpose()?;
+        destination::forget_unset(data, settings.plane()?);
         Ok(Self { data: data.to_owned(), node_name: settings.node_name.clone(), client, holder })
     }
 
@@ -77,6 +78,7 @@ impl Backups {
             }
             record::clear_local(&self.data, &self.node_name).await;
             if duty.schedule.as_ref().is_none_or(|it| is_local(it, &self.data)) {
+                destination::forget(&self.data, BACKUP);
                 // Nobody takes the Lease any more, which would count as a problem.
                 slot.store.delete(record::KEY).await?;
             }
