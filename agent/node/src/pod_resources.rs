@@ -11,7 +11,7 @@ pub(crate) fn overhead_of(pod: &Pod, name: &str) -> i64 {
 }
 
 /// The greatest sum over containers that run at the same time; `None` if any has no amount.
-fn peak(pod: &Pod, of: impl Fn(&ApiContainer) -> Option<i64>) -> Option<i64> {
+pub(crate) fn peak(pod: &Pod, of: impl Fn(&ApiContainer) -> Option<i64>) -> Option<i64> {
     // Init containers run one after the other, each beside the sidecars before it.
     let (mut running, mut peak) = (0_i64, 0);
     for it in init_containers(pod) {

@@ -270,7 +270,7 @@ def test_image_volume(api):
 
 @pytest.mark.parametrize("path", ["plain", "link", "fifo"])
 def test_variables_from_a_file(api, path):
-    script = """cd /v; printf "# note\\nA='1'\\nB='x\\ny'" >plain; ln -s /etc/os-release link; mkfifo fifo"""
+    script = """cd /v; printf "# not UTF-8: \\377\\nA='1'\\nB='x\\ny'" >plain; ln -s /etc/os-release link; mkfifo fifo"""
     init = container(script, "init", volumeMounts=[{"name": "v", "mountPath": "/v"}])
     source = {"volumeName": "v", "path": path, "optional": True}
     env = [{"name": key, "valueFrom": {"fileKeyRef": source | {"key": key}}} for key in "BC"]

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
+use crate::pod_resources::peak;
+use crate::pod_spec::{app_containers, init_containers, is_sidecar};
 use crate::pod_state::{has_ended, is_critical};
 use crate::quantity::{binary, units};
 use crate::stats::disk::{DiskUse, PodDisk};
@@ -122,22 +124,19 @@ pub(crate) fn over_limit(pod: &Pod, disk: &PodDisk) -> Option<(&'static str, Str
             return Some(("emptydirfs.limit", why));
         }
     }
-    let own = || pod.spec.iter().flat_map(|it| &it.containers);
-    let inits = || pod.spec.iter().flat_map(|it| it.init_containers.iter().flatten());
-    let sidecars = inits().filter(|it| it.restart_policy.as_deref() == Some("Always"));
+    let sidecars = init_containers(pod).iter().filter(|it| is_sidecar(it));
+    let mut lasting = app_containers(pod).iter().chain(sidecars);
     let limit = |it: &Container| amount(it, true, STORAGE).and_then(units);
-    let limits: Vec<i64> = own().chain(sidecars).filter_map(limit).collect();
-    let sum = limits.iter().copied().fold(0, i64::saturating_add);
-    let sum = sum.max(inits().filter_map(limit).max().unwrap_or(0));
     // As in Kubernetes, containers without a limit add nothing to the pod's.
-    if !limits.is_empty() && disk.total().bytes > sum as u64 {
+    let sum = peak(pod, |it| limit(it).or(Some(0))).unwrap_or(0);
+    if lasting.clone().any(|it| limit(it).is_some()) && disk.total().bytes > sum as u64 {
         let sum = binary(sum);
         let why = format!(
             "Pod ephemeral local storage usage exceeds the total limit of containers {sum}. "
         );
         return Some(("ephemeralpodfs.limit", why));
     }
-    let why = own().find_map(|it| {
+    let why = lasting.find_map(|it| {
         let limit = amount(it, true, STORAGE)?;
         let name = &it.name;
         exceeds(disk.of_container(name), limit).then(|| {
@@ -189,6 +188,26 @@ mod tests {
             message(&one, Starved::Memory, Some((100 << 20, 3_000 << 10))),
             "The node was low on resource: memory. Threshold quantity: 100Mi, available: 3000Ki. Container c was using 5Mi, request is 1Mi, has larger consumption of memory. "
         );
+    }
+
+    #[test]
+    fn a_sidecar_has_a_limit_of_its_own_and_adds_it_to_that_of_later_init_containers() {
+        let limited = |name: &str, policy: Value, limit: &str| json!({"name": name, "restartPolicy": policy, "resources": {"limits": {STORAGE: limit}}});
+        let inits =
+            [limited("sidecar", json!("Always"), "2Mi"), limited("init", Value::Null, "4Mi")];
+        let spec = json!({"initContainers": inits, "containers": [{"name": "main"}]});
+        let pod = serde_json::from_value(json!({"spec": spec})).unwrap();
+        let verdict = |name: &str, mebibytes: u64| {
+            let written = [(name.to_owned(), DiskUse { bytes: mebibytes << 20, inodes: 1 })].into();
+            over_limit(&pod, &PodDisk { written, ..PodDisk::default() }).map(|it| it.1)
+        };
+        assert_eq!(verdict("sidecar", 2), None);
+        assert_eq!(
+            verdict("sidecar", 3).unwrap(),
+            "Container sidecar exceeded its local ephemeral storage limit \"2Mi\". "
+        );
+        assert_eq!(verdict("init", 6), None);
+        assert!(verdict("init", 7).unwrap().ends_with("total limit of containers 6Mi. "));
     }
 
     #[test]

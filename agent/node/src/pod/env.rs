@@ -80,12 +80,19 @@ pub(crate) fn build(
             env.set(variable.name.clone(), &value)?;
         }
     }
-    if let Some(name) = env.not_utf8.first() {
-        // The runtime's interface carries text only.
-        let message = format!("environment variable {name:?} contains invalid UTF-8");
-        return Err(PodError::new("CreateContainerError", message));
-    }
     Ok(env.list)
+}
+
+/// A value as a container sees it on a kubelet's node. The runtime writes the environment as JSON, and
+/// Go's encoder puts one U+FFFD for each byte that is not UTF-8. Doing that here also suits the runtimes
+/// whose interface takes only text.
+pub(super) fn as_text(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().iter().map(|_| char::REPLACEMENT_CHARACTER));
+    }
+    text
 }
 
 /// The bytes that may still be produced. References let a few lines stand for gigabytes.
@@ -138,20 +145,14 @@ fn too_large(mut why: String) -> PodError {
 struct Variables {
     list: Vec<(String, String)>,
     positions: BTreeMap<String, usize>,
-    not_utf8: BTreeSet<String>,
     budget: Budget,
 }
 
 impl Variables {
     fn set(&mut self, name: String, value: &[u8]) -> Result<(), PodError> {
+        let value = as_text(value);
         // What Linux counts: the `=`, a NUL and a pointer.
         self.budget.take(name.len() + value.len() + 10).map_err(too_large)?;
-        if std::str::from_utf8(value).is_ok() {
-            self.not_utf8.remove(&name);
-        } else {
-            self.not_utf8.insert(name.clone());
-        }
-        let value = String::from_utf8_lossy(value).into_owned();
         if let Some(position) = self.positions.get(&name) {
             self.list[*position].1 = value;
         } else {

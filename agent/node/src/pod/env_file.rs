@@ -40,9 +40,10 @@ fn read(volume: &Path, path: &str) -> io::Result<String> {
     if !metadata.is_file() || metadata.len() > ENV_FILE_BYTES_MAX {
         return Err(io::Error::other("not a regular file, or too large"));
     }
-    io::read_to_string(
-        File::open(format!("/proc/self/fd/{}", found.as_raw_fd()))?.take(ENV_FILE_BYTES_MAX),
-    )
+    let file = File::open(format!("/proc/self/fd/{}", found.as_raw_fd()))?;
+    let mut bytes = Vec::new();
+    file.take(ENV_FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok(super::env::as_text(&bytes))
 }
 
 /// Looks `key` up among `NAME='value'` entries. A value is literal and may span lines.

@@ -144,12 +144,13 @@ fn references_cannot_multiply_without_bound() {
 }
 
 #[test]
-fn a_secret_that_is_not_utf8_is_not_passed_on_altered() {
-    let secret = serde_json::from_value(json!({"data": {"pw": "Yf/+Yg=="}})).unwrap();
+fn each_byte_of_a_secret_that_is_not_utf8_becomes_a_replacement_character() {
+    // `a`, 0xff, two of the three bytes of a euro sign, and `b`.
+    let secret = serde_json::from_value(json!({"data": {"pw": "Yf/igmI="}})).unwrap();
     let objects =
         Objects { secrets: [("s".to_owned(), Some(secret))].into(), ..Objects::default() };
-    let mut container = json!({"name": "c", "envFrom": [{"secretRef": {"name": "s"}}]});
-    assert_eq!(built(container.clone(), &objects).unwrap_err().reason, "CreateContainerError");
-    container["env"] = json!([{"name": "pw", "value": "text"}]);
-    assert_eq!(built(container, &objects).unwrap(), ["pw=text"]);
+    let container = json!({"name": "c", "envFrom": [{"secretRef": {"name": "s"}}],
+        "env": [{"name": "A", "valueFrom": {"secretKeyRef": {"name": "s", "key": "pw"}}}]});
+    let wanted = ["pw", "A"].map(|name| format!("{name}=a\u{fffd}\u{fffd}\u{fffd}b"));
+    assert_eq!(built(container, &objects).unwrap(), wanted);
 }
