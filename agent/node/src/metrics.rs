@@ -28,6 +28,7 @@ struct Metrics {
     cgroups: HistogramVec,
     storage: HistogramVec,
     evictions: IntCounterVec,
+    terminations: IntCounterVec,
 }
 
 static METRICS: LazyLock<Metrics> = LazyLock::new(|| {
@@ -74,6 +75,11 @@ static METRICS: LazyLock<Metrics> = LazyLock::new(|| {
             STORAGE_BOUNDS,
         ),
         evictions: Kubelet.counter("kubelet_evictions", "Pods evicted.", &["eviction_signal"]),
+        terminations: Kubelet.counter(
+            "kubelet_terminated_containers_total",
+            "Runs of containers that have ended.",
+            &["container_type", "exit_code", "reason"],
+        ),
     }
 });
 
@@ -99,6 +105,11 @@ pub(crate) fn pod_synced(cause: &str, took: Duration) {
 
 pub(crate) fn pod_started(took: Duration) {
     METRICS.starts.with_label_values(NONE).observe(took.as_secs_f64());
+}
+
+/// `kind` is `container`, `init_container` or `ephemeral_container`.
+pub(crate) fn container_terminated(kind: &str, exit_code: i32, reason: &str) {
+    METRICS.terminations.with_label_values(&[kind, &exit_code.to_string(), reason]).inc();
 }
 
 /// `operation` is `create` or `update`.

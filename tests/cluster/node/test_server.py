@@ -1,15 +1,18 @@
 """The node's HTTPS server as Prometheus and metrics-server use it."""
 
+import re
+
 import pytest
 
 from harness import container, eventually, lab, pod
+from harness.pods import container_status
 
 NODE = lab.WORKERS[0]
 PATHS = {
     "metrics": ["/metrics", "/metrics/resource", "/metrics/cadvisor", "/metrics/probes"],
     "stats": ["/stats/summary"],
-    "pods": ["/pods"],
-    "proxy": ["/pods", "/configz", "/healthz"],
+    "pods": ["/pods", "/runningpods/"],
+    "proxy": ["/pods", "/runningpods/", "/configz", "/healthz"],
 }
 
 
@@ -63,3 +66,38 @@ def test_usage_of_a_pod_is_reported(api, kubectl):
     assert get("configz").json()["kubeletconfig"]["podPidsLimit"] > 0
     eventually(lambda: int(kubectl("top pod p --no-headers").split()[2].removesuffix("Mi")) >= 20)
     assert NODE in kubectl("top nodes")
+
+
+def test_running_pods_are_listed_with_their_running_containers(api):
+    def listed():
+        found = api.nodes.get(f"{NODE}/proxy/runningpods/")
+        assert (found["kind"], found["apiVersion"]) == ("PodList", "v1")
+        own = [it for it in found["items"] if it["metadata"]["namespace"] == api.namespace]
+        return {it["metadata"]["uid"]: [one["name"] for one in it["spec"]["containers"]] for it in own}
+
+    api.run(pod("done", container("true"), nodeName=NODE))
+    uid = api.start(pod("p", initContainers=[container("true", "init")], nodeName=NODE))["metadata"]["uid"]
+    eventually(lambda: listed() == {uid: ["main"]})
+
+
+def test_each_ended_run_is_counted_once(node, solo):
+    def counts():
+        text = solo.request("GET", solo.nodes.path("solo/proxy/metrics")).text
+        return dict(re.findall(r"^kubelet_terminated_containers_total{(.*)} (\d+)$", text, re.MULTILINE))
+
+    solo.pods.create(pod("p", container("exit 7"), initContainers=[container("true", "init")]))
+
+    def is_backing_off(found):
+        status = container_status(found)
+        return status["restartCount"] and status["state"]["waiting"]["reason"] == "CrashLoopBackOff"
+
+    solo.pods.wait("p", is_backing_off)
+
+    def is_counted():
+        runs = container_status(solo.pods.get("p"))["restartCount"] + 1
+        return counts() == {
+            'container_type="container",exit_code="7",reason="Error"': str(runs),
+            'container_type="init_container",exit_code="0",reason="Completed"': "1",
+        }
+
+    eventually(is_counted)

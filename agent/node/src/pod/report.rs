@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod, PodStatus};
 use kijabi_common::clock::{self, Instant};
 use tokio::sync::watch;
 
@@ -87,11 +87,13 @@ impl Reporter {
         if let Some(same) = self.latest.as_ref().filter(|latest| ***latest == status) {
             return self.writer.queue(same.clone());
         }
-        let before =
-            self.latest.as_deref().or(pod.status.as_ref()).and_then(|it| it.phase.as_deref());
-        if before == Some("Pending") && status.phase.as_deref() == Some("Running") {
+        let before = self.reported(pod).status();
+        if before.and_then(|it| it.phase.as_deref()) == Some("Pending")
+            && status.phase.as_deref() == Some("Running")
+        {
             crate::metrics::pod_started(self.first_seen.elapsed());
         }
+        count_terminations(before, &status);
         self.writer.queue(self.latest.insert(Arc::new(status)).clone());
         let watched = self.updates.borrow().pod.clone();
         self.shared.known.note(&self.uid, watched, self.latest.clone());
@@ -135,6 +137,34 @@ impl Reporter {
             self.messages.insert(it.id.clone(), message);
         }
     }
+}
+
+/// Counts the runs whose end `after` is the first status to show.
+fn count_terminations(before: Option<&PodStatus>, after: &PodStatus) {
+    for (kind, name, end) in latest_ends(after) {
+        let mut known = before.into_iter().flat_map(latest_ends);
+        if !known.any(|(_, of, it)| of == name && it.container_id == end.container_id) {
+            let reason = end.reason.as_deref().unwrap_or_default();
+            crate::metrics::container_terminated(kind, end.exit_code, reason);
+        }
+    }
+}
+
+/// The type, name and latest end of each container. In a crash loop, only `lastState` shows an end.
+fn latest_ends(
+    status: &PodStatus,
+) -> impl Iterator<Item = (&'static str, &str, &ContainerStateTerminated)> {
+    fn end(status: &ContainerStatus) -> Option<&ContainerStateTerminated> {
+        status.state.iter().chain(&status.last_state).find_map(|it| it.terminated.as_ref())
+    }
+    let lists = [
+        ("init_container", &status.init_container_statuses),
+        ("container", &status.container_statuses),
+        ("ephemeral_container", &status.ephemeral_container_statuses),
+    ];
+    lists.into_iter().flat_map(|(kind, list)| {
+        list.iter().flatten().filter_map(move |it| Some((kind, it.name.as_str(), end(it)?)))
+    })
 }
 
 /// Whether the pod's status shows the end of this run, which an earlier agent then has seen.

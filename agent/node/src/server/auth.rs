@@ -141,7 +141,7 @@ fn attributes(method: &Method, endpoint: &str) -> (&'static str, &'static [&'sta
     let subresources: &[&str] = match endpoint {
         "stats" => &["stats"],
         "metrics" => &["metrics"],
-        "pods" => &["pods", "proxy"],
+        "pods" | "runningpods" => &["pods", "proxy"],
         "healthz" => &["healthz", "proxy"],
         "configz" => &["configz", "proxy"],
         _ => &["proxy"],

@@ -1,12 +1,13 @@
-//! What the agent reports about itself: `/pods`, `/configz`, `/metrics` and `/metrics/probes`.
+//! What the agent reports about itself: `/pods`, `/runningpods`, `/configz` and `/metrics`.
 
+use std::cmp::Reverse;
 use std::fmt::Write as _;
 
 use http::{HeaderValue, Response, StatusCode, header};
 use kijabi_client::Key;
 use kijabi_common::metrics::{self, Component};
 use kube::ResourceExt as _;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::resource_usage::{JSON, PROMETHEUS};
 use super::{Body, text};
@@ -26,11 +27,35 @@ fn document(content_type: HeaderValue, body: String) -> Response<Body> {
     response
 }
 
-pub(super) fn pods(shared: &Shared) -> Response<Body> {
-    let list = json!({
-        "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": shared.known.pods(),
-    });
+fn pod_list(items: Value) -> Response<Body> {
+    let mut list = json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}});
+    list["items"] = items;
     document(JSON, list.to_string())
+}
+
+pub(super) fn pods(shared: &Shared) -> Response<Body> {
+    pod_list(json!(shared.known.pods()))
+}
+
+/// What the runtime runs, whether or not the API has it, with the newest pod first.
+pub(super) async fn running_pods(shared: &Shared) -> Response<Body> {
+    let mut pods = match shared.runtime.list().await {
+        Ok(pods) => Vec::from_iter(pods),
+        Err(error) => return text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+    };
+    pods.sort_by_key(|(_, pod)| Reverse(pod.observed.sandboxes.first().map(|it| it.created_at)));
+    let items = pods.iter().filter_map(|(uid, pod)| {
+        let running = pod.observed.containers.iter().filter(|it| it.state == RunState::Running);
+        let containers: Vec<Value> = running
+            .map(|it| json!({"name": it.name, "image": it.image, "resources": {}}))
+            .collect();
+        let runs = !containers.is_empty() || pod.observed.sandboxes.iter().any(|it| it.ready);
+        let metadata = json!({"name": pod.name, "namespace": pod.namespace, "uid": uid});
+        runs.then(
+            || json!({"metadata": metadata, "spec": {"containers": containers}, "status": {}}),
+        )
+    });
+    pod_list(items.collect())
 }
 
 /// The settings in effect, in the shape of a `KubeletConfiguration`.

@@ -204,6 +204,7 @@ async fn answer(
     match (request.method(), parts) {
         (&Method::GET, ["healthz"]) => text(StatusCode::OK, "ok"),
         (&Method::GET, ["pods"]) => introspection::pods(shared),
+        (&Method::GET, ["runningpods"]) => introspection::running_pods(shared).await,
         (&Method::GET, ["configz"]) => introspection::configuration(shared),
         (&Method::GET, ["metrics"]) => introspection::metrics(shared).await,
         (&Method::GET, ["metrics", "slis"]) => introspection::slis(),
@@ -221,9 +222,10 @@ async fn answer(
         (&Method::GET, ["stats", "summary"] | ["metrics", "resource" | "cadvisor"]) => {
             resource_usage::answer(shared, &path, request.uri().query().unwrap_or_default()).await
         }
-        (method, ["healthz" | "pods" | "containerLogs" | "stats" | "metrics", ..])
-            if method != Method::GET =>
-        {
+        (
+            method,
+            ["healthz" | "pods" | "runningpods" | "containerLogs" | "stats" | "metrics", ..],
+        ) if method != Method::GET => {
             text(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed")
         }
         _ => text(StatusCode::NOT_FOUND, "404 page not found"),
