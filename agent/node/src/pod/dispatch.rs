@@ -4,23 +4,27 @@
 //! A pod that only the runtime knows gets a worker to remove it, but only after a full list from
 //! the API server.
 
+mod departures;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt as _};
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kijabi_common::backoff::Backoff;
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::panics;
 use kijabi_common::tasks::Shutdown;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use self::departures::{has_name_of, orphan};
 use super::admit::{self, Amount, Rejection};
 use super::plan::has_ended;
 use super::reject::{check_placement, reject};
+use super::succession::Succession;
 use super::update::Update;
 use super::worker::Worker;
 use super::{Shared, qos, resize};
@@ -40,6 +44,8 @@ struct Handle {
     wakeup: Arc<Notify>,
     task: JoinHandle<()>,
     admitted: bool,
+    /// See [`Succession::stopped`].
+    stopped: CancellationToken,
     /// The pod as the API has it, while its resize is pending.
     desired: Option<Box<Pod>>,
 }
@@ -81,15 +87,20 @@ pub(crate) async fn run_gated(
         kijabi_common::tasks::spawn_until("static-pods", shutdown.clone(), following);
     }
     let mut lists = std::pin::pin!(lists(dispatch.shared.runtime.clone()));
+    // No pod may start before it is known what an earlier agent has left running.
+    let mut knows_runtime = false;
     loop {
         tokio::select! {
             () = shutdown.wait() => return,
-            change = changes.next() => match change {
+            change = changes.next(), if knows_runtime => match change {
                 Some(change) => dispatch.change(change),
                 None => return,
             },
             Some(listed) = lists.next() => match listed {
-                Ok(listed) => dispatch.relist(listed),
+                Ok(listed) => {
+                    dispatch.relist(listed);
+                    knows_runtime = true;
+                }
                 Err(error) => tracing::warn!(%error, "cannot list pod sandboxes"),
             },
         }
@@ -165,14 +176,16 @@ impl Dispatch {
                 let uids: BTreeSet<String> =
                     pods.iter().filter_map(|pod| pod.metadata.uid.clone()).collect();
                 self.rejections.retain(|uid, _| uids.contains(uid));
-                let gone: Vec<String> = self.absent(&uids, false);
+                // Departures come first, so that new pods wait for them and are not refused for them.
+                for uid in self.absent(&uids, false) {
+                    self.gone(&uid, None);
+                }
+                self.remove_orphans(&uids);
                 for pod in pods {
                     self.apply(pod);
                 }
-                for uid in &gone {
-                    self.gone(uid, None);
-                }
-                self.shared.known.listed(self.workers.keys().cloned().collect());
+                let staying = self.workers.iter().filter(|(_, it)| !it.updates.borrow().gone);
+                self.shared.known.listed(staying.map(|(uid, _)| uid.clone()).collect());
             }
         }
         self.retry_resizes();
@@ -207,6 +220,7 @@ impl Dispatch {
         if self.workers.get(&uid).is_some_and(|it| !it.task.is_finished()) {
             return self.update(&uid, pod);
         }
+        self.replace_namesakes(&pod);
         let ended = has_ended(&pod);
         if ended || pod.metadata.deletion_timestamp.is_some() {
             self.rejections.remove(&uid);
@@ -294,9 +308,7 @@ impl Dispatch {
             // A changed pod starts once its predecessor has released its ports and files.
             let is_taken = self.workers.values().any(|handle| {
                 let other = &handle.updates.borrow().pod;
-                is_static(other)
-                    && other.metadata.name == pod.metadata.name
-                    && other.metadata.namespace == pod.metadata.namespace
+                is_static(other) && has_name_of(other, &pod)
             });
             let uid = pod.metadata.uid.clone().unwrap_or_default();
             if !is_taken
@@ -321,6 +333,8 @@ impl Dispatch {
     }
 
     fn start(&mut self, uid: String, update: Update, admitted: bool) -> &mut Handle {
+        let succession = Succession::after(self.predecessors(&update.pod));
+        let stopped = succession.stopped.clone();
         let (updates, receiver) = watch::channel(update);
         let wakeup = Arc::new(Notify::new());
         let (shared, own_uid, poked) = (self.shared.clone(), uid.clone(), wakeup.clone());
@@ -328,11 +342,12 @@ impl Dispatch {
             let namespace = receiver.borrow().pod.metadata.namespace.clone();
             shared.source.yield_to_statuses(&namespace.unwrap_or_default()).await;
             Box::pin(check_placement(&shared, receiver.clone())).await;
-            run_worker(shared, own_uid, receiver, poked).await;
+            run_worker(shared, own_uid, receiver, poked, succession).await;
         };
         let task = kijabi_common::tasks::spawn_isolated("pod", self.shutdown.clone(), work);
         self.workers.remove(&uid);
-        self.workers.entry(uid).or_insert(Handle { updates, wakeup, task, admitted, desired: None })
+        let handle = Handle { updates, wakeup, task, admitted, stopped, desired: None };
+        self.workers.entry(uid).or_insert(handle)
     }
 
     /// The pods that hold resources, except the one with this uid.
@@ -398,12 +413,7 @@ impl Dispatch {
             self.qos_requests.send_if_modified(|it| std::mem::replace(it, requests) != requests);
         }
         if self.changes_seen {
-            for (uid, record) in listed.iter() {
-                if !self.workers.contains_key(uid) && !self.is_unknown(uid) {
-                    tracing::info!(%uid, name = record.name, "removing an orphaned pod");
-                    self.start(uid.clone(), orphan(uid, record), false);
-                }
-            }
+            self.remove_orphans(&BTreeSet::new());
             if self.relists.is_multiple_of(DIR_CHECK_RELISTS) {
                 self.remove_orphaned_dirs(&listed);
             }
@@ -447,24 +457,20 @@ async fn run_worker(
     uid: String,
     updates: watch::Receiver<Update>,
     wakeup: Arc<Notify>,
+    succession: Succession,
 ) {
     let backoff = Backoff { min: RELIST_EVERY, max: crate::limits::BACKOFF_MAX };
     for earlier in 0..u32::MAX {
-        let worker = Worker::new(shared.clone(), uid.clone(), updates.clone(), wakeup.clone());
+        let worker = Worker::new(
+            shared.clone(),
+            uid.clone(),
+            updates.clone(),
+            wakeup.clone(),
+            succession.clone(),
+        );
         if panics::catch_async("pod", Box::pin(worker.run())).await.is_ok() {
             return;
         }
         tokio::time::sleep(backoff.jittered(earlier)).await;
     }
-}
-
-/// What is known of a pod that only the runtime has.
-fn orphan(uid: &str, record: &PodRecord) -> Update {
-    let metadata = ObjectMeta {
-        name: Some(record.name.clone()),
-        namespace: Some(record.namespace.clone()),
-        uid: Some(uid.to_owned()),
-        ..ObjectMeta::default()
-    };
-    Update { pod: Arc::new(Pod { metadata, ..Pod::default() }), pending_resize: None, gone: true }
 }

@@ -2,7 +2,7 @@
 //! does, and [`status`] what it reports.
 //!
 //! Pods are identified by UID, so a deleted pod and its replacement of the same name may both have
-//! a worker.
+//! a worker. `succession` keeps their containers from running side by side.
 
 mod admit;
 mod attempts;
@@ -37,6 +37,7 @@ pub mod status;
 mod status_writer;
 mod steps;
 mod stop;
+mod succession;
 mod update;
 mod worker;
 

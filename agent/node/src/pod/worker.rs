@@ -27,6 +27,7 @@ use super::plan::{self, Plan, SyncStep, View};
 use super::probe::Probes;
 use super::report::Reporter;
 use super::steps::Job;
+use super::succession::Succession;
 use super::update::Update;
 use super::{Local, Shared, Waiting, now, recover, resize};
 use crate::events::EventType;
@@ -47,6 +48,7 @@ pub(super) struct Worker {
     uid: String,
     updates: watch::Receiver<Update>,
     wakeup: Arc<Notify>,
+    succession: Succession,
     local: Local,
     attempts: Attempts,
     executor: Executor,
@@ -76,6 +78,7 @@ impl Worker {
         uid: String,
         updates: watch::Receiver<Update>,
         wakeup: Arc<Notify>,
+        succession: Succession,
     ) -> Self {
         Self {
             reporter: Reporter::new(shared.clone(), uid.clone(), updates.clone()),
@@ -83,6 +86,7 @@ impl Worker {
             uid,
             updates,
             wakeup,
+            succession,
             local: Local::default(),
             attempts: Attempts::default(),
             executor: Executor::default(),
@@ -140,6 +144,7 @@ impl Worker {
                     }
                     cause = "update";
                 }
+                () = self.succession.advance() => {}
                 () = self.wakeup.notified() => {}
                 () = tokio::time::sleep(wait) => {}
             }
@@ -177,7 +182,9 @@ impl Worker {
             self.halt(pod).await;
             return Duration::ZERO;
         }
-        let has_volumes = !plan.finished && self.prepare(pod);
+        let has_volumes = !plan.finished
+            && self.succession.may_start(pod, &self.shared.events)
+            && self.prepare(pod);
         if (needs_volumes(&plan) && !has_volumes) || self.updates.borrow().stops() {
             plan.steps.clear();
         }

@@ -14,6 +14,7 @@ use kijabi_client::Key;
 use kijabi_client::volumes::{claim_name, is_bound_to, is_made_for, volume_of};
 use parking_lot::Mutex;
 
+use super::holders::Holders;
 use super::inventory::{Found, InUse, Inventory};
 use super::local_path::{LocalPath, enforced_bytes};
 use super::sized::SizedVolume;
@@ -37,6 +38,7 @@ pub(super) struct Claims {
     local_path: LocalPath,
     pub(super) drivers: Drivers,
     pub(super) inventory: Arc<Inventory>,
+    pub(super) holders: Holders,
 }
 
 /// A volume that has been set up for a pod.
@@ -76,8 +78,9 @@ impl Backing {
 }
 
 impl Claims {
-    pub(super) fn new(local_path: LocalPath, drivers: Drivers) -> Self {
-        Self { ready: Arc::default(), local_path, drivers, inventory: Arc::default() }
+    pub(super) fn new(local_path: LocalPath, drivers: Drivers, pods: PathBuf) -> Self {
+        let holders = Holders::new(pods);
+        Self { ready: Arc::default(), local_path, drivers, inventory: Arc::default(), holders }
     }
 
     /// Whether this module handles the volume.
@@ -102,7 +105,7 @@ impl Claims {
     pub(super) async fn release_all(&self, uid: &str) -> anyhow::Result<()> {
         csi::unmount(&self.drivers, uid).await?;
         self.ready.lock().retain(|(of, _), _| of != uid);
-        Ok(())
+        Ok(self.holders.release(uid)?)
     }
 
     /// The volume's host path, after setting it up if necessary.
@@ -220,6 +223,7 @@ impl Claims {
             bail!("volume {bound:?} is not bound to claim {claim:?}");
         }
         check_mode(pod, &volume.name, is_block(&persistent))?;
+        self.hold(pod, Key::of(&found), &persistent).await?;
         let backing =
             match self.local_path.ensure_volume(&persistent, self.drivers.client.get()).await? {
                 Some(path) if enforced_bytes(&persistent).is_some() => {
@@ -228,6 +232,15 @@ impl Claims {
                 _ => Self::backing(persistent, is_read_only(volume)).await?,
             };
         Ok((bound.to_owned(), backing))
+    }
+
+    /// The scheduler's check of `ReadWriteOncePod` misses pods that name their node or have left the API.
+    async fn hold(&self, pod: &Pod, claim: Key, volume: &PersistentVolume) -> anyhow::Result<()> {
+        let modes = volume.spec.as_ref().and_then(|it| it.access_modes.as_deref());
+        let is_exclusive = matches!(modes, Some([only]) if only == "ReadWriteOncePod");
+        let uid = pod.metadata.uid.clone().unwrap_or_default();
+        let holders = self.holders.clone();
+        blocking(move || holders.take(&uid, &claim, is_exclusive)).await
     }
 
     async fn backing(volume: PersistentVolume, read_only: bool) -> anyhow::Result<Backing> {

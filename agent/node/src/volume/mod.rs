@@ -9,6 +9,7 @@ pub(crate) mod claim;
 mod csi;
 mod disk_image;
 mod expand;
+mod holders;
 mod huge_pages;
 pub(crate) mod image;
 mod inventory;
@@ -93,6 +94,7 @@ impl Volumes {
             claims: Claims::new(
                 LocalPath::new(paths.volumes.clone(), node),
                 Drivers::new(kubelet_dir, node),
+                paths.pods.clone(),
             ),
         }
     }

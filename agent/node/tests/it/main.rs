@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kijabi_agent::api::ObjectSource as _;
 use kijabi_agent::events::Recorder;
 use kijabi_agent::pod::{Known, NodeContext, Shared};
 use kijabi_agent::runtime::memory::{Addresses, Memory};
@@ -181,6 +182,29 @@ async fn a_pod_does_not_end_while_a_failed_status_write_could_revive_it() {
         eventually("it has ended", || async { has_ended() }).await;
         assert_eq!(created.elapsed() >= LATE_WRITE_MAX, failures > 0, "{:?}", created.elapsed());
         eventually("it is gone", || async { api.pods().is_empty() }).await;
+    }
+    shutdown.trigger();
+    running.await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_starts_when_its_namesake_has_stopped() {
+    let (api, shutdown) = (FakeApi::new(), Shutdown::new());
+    let running = node(&api, 110, &shutdown);
+    for (index, is_deletion_watched) in [true, false].into_iter().enumerate() {
+        let mut slow = pod(index);
+        slow["spec"]["containers"][0]["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 20}}});
+        let old = api.create(slow);
+        eventually("the old is ready", || async { is_ready(&api.pod(&old).unwrap()) }).await;
+        let replaced = tokio::time::Instant::now();
+        if is_deletion_watched {
+            api.delete_pod("default", "", &old).await.unwrap();
+        }
+        let new = api.create(pod(index));
+        eventually("the new is ready", || async { is_ready(&api.pod(&new).unwrap()) }).await;
+        assert!((20..25).contains(&replaced.elapsed().as_secs()), "{:?}", replaced.elapsed());
+        let waiting = format!("Waiting for the deleted pod p{index}_default({old}) to stop");
+        assert!(api.events().iter().any(|it| it.message.as_ref() == Some(&waiting)));
     }
     shutdown.trigger();
     running.await.unwrap();

@@ -74,6 +74,7 @@ impl Worker {
             reason: Some("TerminationByKubelet".to_owned()),
             message: Some(order.message.clone()),
             last_transition_time: Some(now),
+            observed_generation: pod.metadata.generation,
             ..PodCondition::default()
         });
         let mut hurried = pod.clone();
@@ -129,6 +130,8 @@ impl Worker {
                 sent = self.report_stopping(pod) => reported = sent,
             }
         }
+        // A successor needs the sandbox's host ports, but must not wait for a broken network plugin.
+        let _stopped = update.stops().then(|| self.succession.stopped.clone().drop_guard());
         for sandbox in observed.sandboxes.iter().filter(|it| it.ready) {
             self.shared.runtime.stop_sandbox(&sandbox.id).await?;
         }
