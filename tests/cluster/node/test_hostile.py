@@ -128,10 +128,16 @@ def test_disk_fillers_are_evicted(node, solo):
         pod("volume", container(fill, volumeMounts=[{"name": "v", "mountPath": "/tmp"}]), volumes=volumes)
     )
     solo.pods.create(pod("rootfs", container(fill, resources={"limits": {"ephemeral-storage": "5Mi"}})))
+    sidecar = container(
+        fill, "side", restartPolicy="Always", resources={"limits": {"ephemeral-storage": "5Mi"}}
+    )
+    roomy = container(resources={"limits": {"ephemeral-storage": "100Mi"}})
+    solo.pods.create(pod("sidecar", roomy, initContainers=[sidecar]))
     evicted = wait_evicted(solo, "volume")
     assert 'EmptyDir volume "v" exceeds the limit' in evicted["status"]["message"]
     assert not (node.directory / "kubelet/pods" / evicted["metadata"]["uid"]).exists()
     assert "ephemeral local storage" in wait_evicted(solo, "rootfs")["status"]["message"]
+    assert "Container side exceeded its local" in wait_evicted(solo, "sidecar")["status"]["message"]
 
 
 def test_sockets_of_the_node_are_out_of_reach(node, solo):
@@ -197,6 +203,7 @@ def test_node_pressure_evicts_all_but_critical_pods(node, solo, signal, pressure
     evicted = wait_evicted(solo, "p")
     assert f"The node was low on resource: {resource}." in evicted["status"]["message"]
     assert condition(evicted, "DisruptionTarget")["reason"] == "TerminationByKubelet"
+    assert condition(evicted, "DisruptionTarget")["observedGeneration"] == 1
     solo.nodes.wait_condition(NAME, pressure)
     metrics = solo.request("GET", f"/api/v1/nodes/{NAME}/proxy/metrics").text
     # This threshold leaves pods no allocatable memory either, so both signals for memory are crossed.

@@ -7,7 +7,9 @@ from harness import condition, conformance, container, eventually, lab, pod
 
 def wait_observed(api, generation):
     found = api.pods.wait("p", lambda p: p["status"]["observedGeneration"] == generation)
-    assert found["metadata"]["generation"] == condition(found, "Ready")["observedGeneration"] == generation
+    assert found["metadata"]["generation"] == generation
+    for type in ("PodScheduled", "PodReadyToStartContainers", "Initialized", "ContainersReady", "Ready"):
+        assert condition(found, type)["observedGeneration"] == generation, type
 
 
 @conformance(

@@ -125,6 +125,10 @@ def test_memory_limit_is_not_lowered_below_usage(api):
         "p", lambda p: "below current usage" in condition(p, "PodResizeInProgress")["message"]
     )
     assert container_status(stuck, "c0")["resources"]["limits"] == {"memory": "80Mi"}
+    # The condition names the generation that asked for the resize.
+    api.pods.patch("p", {"spec": {"activeDeadlineSeconds": 3600}})
+    later = api.pods.wait("p", lambda p: p["status"]["observedGeneration"] == 3)
+    assert condition(later, "PodResizeInProgress")["observedGeneration"] == 2
     resize(api, (20, None, 10, 60))
     wait_resized(api, (20, None, 10, 60))
 

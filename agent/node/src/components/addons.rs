@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kijabi_common::ip::Dual;
 use kijabi_network::proxy::{Control, LocalDns};
@@ -178,7 +178,10 @@ fn changed_run(
     match shown.state.as_ref().and_then(|it| it.running.as_ref()?.started_at.clone()) {
         Some(started_at) if started_at >= *agent_started && !has_moved => {
             // The node lifecycle controller changes the condition alone.
-            let is_shown = shown.ready == ready && pod.status.as_ref().map(is_ready) == Some(ready);
+            let is_current = |status: &PodStatus| {
+                is_ready(status) == ready && status.observed_generation == pod.metadata.generation
+            };
+            let is_shown = shown.ready == ready && pod.status.as_ref().is_some_and(is_current);
             (!is_shown).then_some(Run { started_at, restarts, is_ready: ready })
         }
         _ => Some(Run { started_at, restarts: restarts.saturating_add(1), is_ready: ready }),
@@ -237,6 +240,21 @@ mod tests {
         assert_eq!(restarts(node, None), None);
         assert_eq!(restarts([192, 0, 2, 2].into(), Some(dns)), Some(1));
         assert_eq!(restarts(node, Some(IpAddr::from([172, 16, 2, 0]))), Some(1));
+    }
+
+    #[test]
+    fn a_new_generation_is_reported_once_in_every_condition() {
+        let mut pod = pod(NAMESPACE, PROXY, ADDON_IMAGE);
+        for generation in [Some(1), Some(2)] {
+            pod.metadata.generation = generation;
+            let run = changed_run(&pod, true, false, &at(10), &at(10)).unwrap();
+            let shown = status(&pod, &run, "192.0.2.1".parse().unwrap(), &at(10));
+            assert!(
+                shown.conditions.iter().flatten().all(|it| it.observed_generation == generation)
+            );
+            pod.status = Some(shown);
+            assert_eq!(changed_run(&pod, true, false, &at(10), &at(10)), None);
+        }
     }
 
     #[test]

@@ -54,7 +54,12 @@ pub(crate) fn status(pod: &Pod, run: &Run, node: Dual<IpAddr>, now: &Time) -> Po
         ("ContainersReady", ready, now),
         ("PodScheduled", "True", started),
     ]
-    .map(|(kind, status, at)| json!({"type": kind, "status": status, "lastTransitionTime": at}));
+    .map(|(kind, status, at)| {
+        json!({
+            "type": kind, "status": status, "lastTransitionTime": at,
+            "observedGeneration": pod.metadata.generation,
+        })
+    });
     let containers = app_containers(pod).iter().map(|container| {
         json!({
             "name": container.name, "image": container.image, "imageID": "",
@@ -64,7 +69,7 @@ pub(crate) fn status(pod: &Pod, run: &Run, node: Dual<IpAddr>, now: &Time) -> Po
     });
     let mut status = json!({
         "phase": "Running", "startTime": started, "conditions": conditions,
-        "hostIP": node_ip, "hostIPs": all,
+        "hostIP": node_ip, "hostIPs": all, "observedGeneration": pod.metadata.generation,
         "containerStatuses": containers.collect::<Vec<_>>(),
     });
     if pod.spec.as_ref().and_then(|it| it.host_network) == Some(true) {

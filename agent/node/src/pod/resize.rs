@@ -4,6 +4,8 @@
 //! the dispatcher; workers only ever see this spec) and *actuated* (in force in the kernel and
 //! shown in the status). A restarted agent recovers the last two from the pod's status.
 
+use std::sync::Arc;
+
 use anyhow::anyhow;
 use k8s_openapi::api::core::v1::{
     Container as ApiContainer, ContainerStatus, Pod, PodCondition, PodStatus, ResourceRequirements,
@@ -45,7 +47,8 @@ pub(super) struct Progress {
     cgroup: Option<Limits>,
     /// The pod-level resources in force.
     pod_level: Option<ResourceRequirements>,
-    is_active: bool,
+    /// While a resize is under way: the pod as it was when that was allocated.
+    resizing: Option<Arc<Pod>>,
     pub(super) error: Option<String>,
 }
 
@@ -131,15 +134,18 @@ impl Progress {
         }
         let target = resources::pod_limits(pod, &shared.host);
         let cgroup_changes = self.cgroup.as_ref().is_some_and(|it| *it != target);
-        if !self.is_active && (cgroup_changes || !outdated.is_empty()) {
-            self.is_active = true;
+        if let Some(resizing) = self.resizing.as_mut().filter(|it| differs(it, pod)) {
+            *resizing = Arc::new(pod.clone());
+        }
+        if self.resizing.is_none() && (cgroup_changes || !outdated.is_empty()) {
+            self.resizing = Some(Arc::new(pod.clone()));
             shared.events.pod(pod, EventType::Normal, "ResizeStarted", "Pod resize started");
         }
         let result = self.apply_resources(shared, local, pod, &outdated, target).await;
         match &result {
             Ok(true) => {
                 self.pod_level = pod_level(pod).cloned();
-                if std::mem::take(&mut self.is_active) {
+                if self.resizing.take().is_some() {
                     shared.events.pod(
                         pod,
                         EventType::Normal,
@@ -149,8 +155,11 @@ impl Progress {
                 }
             }
             Err(error) if self.error.is_none() => {
-                let reason =
-                    if self.is_active { "ResizeError" } else { "FailedCreatePodContainer" };
+                let reason = if self.resizing.is_some() {
+                    "ResizeError"
+                } else {
+                    "FailedCreatePodContainer"
+                };
                 shared.events.pod(pod, EventType::Warning, reason, error.to_string());
             }
             _ => {}
@@ -202,7 +211,7 @@ impl Progress {
             local.actuated.insert((*id).to_owned(), actuated);
         }
         if is_complete {
-            if self.is_active {
+            if self.resizing.is_some() {
                 check_usage(&group, target.memory_bytes, "pod")?;
             }
             self.set_cgroup(shared, &group, target).await?;
@@ -235,7 +244,7 @@ impl Progress {
     ) {
         status.resources.clone_from(&self.pod_level);
         status.allocated_resources = pod_level(pod).and_then(|it| it.requests.clone());
-        let mut add = |kind: &str, reason: Option<&str>, message: Option<String>| {
+        let mut add = |kind: &str, of: &Pod, reason: Option<&str>, message: Option<String>| {
             let before = reported.condition(kind);
             let since = before.and_then(|it| it.last_transition_time.clone());
             status.conditions.get_or_insert_default().push(PodCondition {
@@ -244,15 +253,16 @@ impl Progress {
                 reason: reason.map(str::to_owned),
                 message,
                 last_transition_time: since.or_else(|| Some(time::time(time::now()))),
-                observed_generation: pod.metadata.generation,
+                observed_generation: of.metadata.generation,
                 ..PodCondition::default()
             });
         };
         if let Some((reason, message)) = pending {
-            add(RESIZE_PENDING, Some(reason), Some(message));
+            add(RESIZE_PENDING, pod, Some(reason), Some(message));
         }
-        if self.is_active {
-            add(RESIZE_IN_PROGRESS, self.error.as_ref().map(|_| "Error"), self.error.clone());
+        if let Some(resizing) = &self.resizing {
+            let reason = self.error.as_ref().map(|_| "Error");
+            add(RESIZE_IN_PROGRESS, resizing, reason, self.error.clone());
         }
     }
 }

@@ -382,10 +382,10 @@ fn conditions(
     init: &[ContainerStatus],
     apps: &[ContainerStatus],
 ) -> Vec<PodCondition> {
-    let find = |kind: &str| reported.condition(kind);
     let condition = |kind: &str, verdict: Verdict| {
         let status = if verdict.is_none() { "True" } else { "False" };
-        let since = find(kind)
+        let since = reported
+            .condition(kind)
             .filter(|old| old.status == status)
             .and_then(|old| old.last_transition_time.clone())
             .unwrap_or_else(|| time(context.now));
@@ -410,7 +410,7 @@ fn conditions(
         condition("Initialized", uninitialized(view, phase, init, apps)),
         condition("Ready", ready),
         condition("ContainersReady", containers_ready),
-        find("PodScheduled").cloned().unwrap_or_else(|| condition("PodScheduled", None)),
+        condition("PodScheduled", None),
     ];
     if list[1].reason.is_none() && phase == "Succeeded" {
         list[1].reason = Some("PodCompleted".to_owned());

@@ -288,13 +288,13 @@ mod tests {
     fn a_patch_names_what_is_gone_and_leaves_others_conditions_alone() {
         let before = status(json!({
             "reason": "X", "podIPs": [{"ip": "172.16.0.2"}],
-            "conditions": [{"type": "PodScheduled", "status": "True"},
+            "conditions": [{"type": "example.com/gate", "status": "True"},
                            {"type": "Ready", "status": "False", "reason": "ContainersNotReady"}],
         }));
         let after = status(json!({
             "phase": "Running", "podIPs": [{"ip": "172.16.0.3"}],
             "conditions": [{"type": "Ready", "status": "True"},
-                           {"type": "PodScheduled", "status": "True"}],
+                           {"type": "example.com/gate", "status": "True"}],
         }));
         let pod = Pod { status: Some(before), ..Pod::default() };
         assert_eq!(

@@ -10,7 +10,8 @@ pub(crate) const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
 
 /// Whether the agent writes this condition.
 pub(crate) fn is_own_condition(kind: &str) -> bool {
-    let usual = ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady"];
+    let usual =
+        ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"];
     usual.contains(&kind) || [RESIZE_PENDING, RESIZE_IN_PROGRESS].contains(&kind)
 }
 
