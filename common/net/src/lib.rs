@@ -2,6 +2,7 @@
 
 pub mod conversation;
 pub mod gather;
+pub mod head;
 pub mod http;
 pub mod listen;
 pub mod shares;

@@ -13,6 +13,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_net::conversation::Heard;
+use kijabi_net::head;
 use kijabi_net::shares::Shares;
 use kijabi_net::tls;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
@@ -164,11 +165,12 @@ impl Server {
             let (forwarder, from, next) = (forwarder.clone(), from.clone(), head_is_next.clone());
             let (version, is_empty) = (request.version(), request.body().is_end_stream());
             async move {
+                let method = request.method().clone();
                 let response = forwarder.answer(request, from).await;
                 let is_read = is_empty || response.extensions().get::<BodyWasRead>().is_some();
                 let stays = response.status() != StatusCode::SWITCHING_PROTOCOLS;
                 next.set(version < Version::HTTP_2 && is_read && stays);
-                Ok::<_, Infallible>(response)
+                Ok::<_, Infallible>(head::response_to(&method, response))
             }
         });
         let serving = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);

@@ -90,6 +90,15 @@ def namespace_thread(machine):
         yield lambda *call: thread.submit(*call).result()
 
 
+def head(url: str, *options: str) -> int:
+    """The status of HEAD, which must be the same in both versions of HTTP, as must the length."""
+    curl = ["curl", "-sSkI", "--noproxy", "*", "-o/dev/null", "-w%{http_code} %header{content-length}"]
+    # curl fails if a body follows over HTTP/2.
+    old, new = (lab.run(*curl, it, *options, url) for it in ("--http1.1", "--http2-prior-knowledge"))
+    assert old == new, (url, old, new)
+    return int(new.split()[0])
+
+
 def accepts(address, port):
     with socket.socket() as probe:
         probe.settimeout(1)

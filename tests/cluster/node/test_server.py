@@ -3,6 +3,7 @@
 import pytest
 
 from harness import container, eventually, lab, pod
+from harness.network import head
 
 NODE = lab.WORKERS[0]
 PATHS = {
@@ -20,6 +21,10 @@ def scrape(client, path):
 @pytest.mark.parametrize("token", [None, "forged"])
 def test_unknown_clients_are_unauthorized(admin, token):
     assert scrape(admin.as_user(token), "/metrics").status_code == 401
+
+
+def test_head_has_no_body_over_http2():
+    assert head(f"https://{lab.ADDRESSES[NODE]}:10250/metrics") == 401
 
 
 @pytest.mark.parametrize("subresource", PATHS)

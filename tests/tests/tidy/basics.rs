@@ -53,6 +53,7 @@ const RULES: &[(&[&str], &[&str], &str)] = &[
         "kijabi_net::tls",
     ),
     (&["Client::builder(", "HttpConnector::new"], &["common/net/"], "kijabi_net::http"),
+    (&["== Method::HEAD"], &["common/net/"], "kijabi_net::head"),
     (&["body::stream("], &["controlplane/apiserver/src/base/streamed.rs"], "streamed::body"),
     (&["AuthClient::new("], &["store/client/"], "kijabi_store_client"),
     (&["Some(\"Succeeded\" | \"Failed\")"], &["controlplane/client/"], "kijabi_client::pods"),

@@ -11,11 +11,13 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use http::{HeaderMap, Request, Response};
+use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Limited, StreamBody};
-use hyper::body::{Body, Frame, Incoming};
+use hyper::body::{Frame, Incoming};
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use kijabi_common::tasks::{self, Shutdown};
+use kijabi_net::head;
 use loona_hpack::{Decoder, Encoder};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
@@ -78,11 +80,11 @@ pub(super) async fn serve(socket: UnixStream, methods: Methods) {
 async fn answer(
     request: Request<Incoming>,
     methods: Methods,
-) -> http::Result<Response<impl Body<Data = Bytes, Error = Infallible> + Send>> {
-    let (head, body) = request.into_parts();
+) -> http::Result<Response<UnsyncBoxBody<Bytes, Infallible>>> {
+    let (parts, body) = request.into_parts();
     let body = Limited::new(body, FRAME_BYTES_MAX).collect().await.ok().map(|it| it.to_bytes());
     let outcome = match body.as_ref().and_then(|it| it.split_at_checked(PREFIX_BYTES)) {
-        Some(([0, ..], message)) => methods(head.uri.path(), message),
+        Some(([0, ..], message)) => methods(parts.uri.path(), message),
         _ => Err(Status::invalid_argument("the request is malformed, compressed or too large")),
     };
     let (replies, status) = match outcome {
@@ -96,7 +98,8 @@ async fn answer(
     // Only a status with metadata can fail here.
     let _ = status.add_header(&mut trailers);
     let body = StreamBody::new(frames.chain(stream::iter([Frame::trailers(trailers)])).map(Ok));
-    Response::builder().header("content-type", "application/grpc").body(body)
+    let response = Response::builder().header("content-type", "application/grpc");
+    Ok(head::response_to(&parts.method, response.body(body.boxed_unsync())?))
 }
 
 async fn filter(

@@ -27,6 +27,7 @@ use k8s_openapi::api::authentication::v1::UserInfo;
 use k8s_openapi::api::core::v1::Pod;
 use kijabi_common::tasks::Shutdown;
 use kijabi_net::conversation::Heard;
+use kijabi_net::head;
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
@@ -134,10 +135,11 @@ where
     A: Future<Output = Response<Body>> + Send + 'static,
 {
     let heard = Heard::new();
-    let service = hyper::service::service_fn(|request| {
+    let service = hyper::service::service_fn(|request: Request<Incoming>| {
         heard.mark();
+        let method = request.method().clone();
         let answered = answer(request);
-        async move { Ok::<_, Infallible>(answered.await) }
+        async move { Ok::<_, Infallible>(head::response_to(&method, answered.await)) }
     });
     let mut builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_MAX);

@@ -11,6 +11,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use kijabi_common::tasks::Shutdown;
 use kijabi_net::gather::{Gather, Streams};
+use kijabi_net::head;
 
 use super::authority::AuthorityRewriter;
 use super::control_frames::ControlFrameLimiter;
@@ -93,11 +94,13 @@ pub(super) async fn serve_http(
         let service = Arc::clone(&service);
         // Boxed, so that a long-lived stream does not keep the handler future's memory.
         Box::pin(async move {
+            let method = request.method().clone();
             let response = if service.would_block_raft(&request) {
                 Box::pin(service.handle_in_task(request, transport)).await
             } else {
                 service.handle(request, transport).await
             };
+            let response = head::response_to(&method, response);
             Ok::<_, Infallible>(response.map(|body| StreamBody::new(body, stream)))
         })
     });

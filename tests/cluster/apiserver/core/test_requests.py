@@ -50,6 +50,7 @@ def test_bad_bodies_get_a_status(admin, servers):
     with rejected(413):
         admin.request("POST", maps, data=large)
     assert admin.code("/version", "HEAD") == 200
+    assert "content-length: " in curl(admin, "/version", "--head", "--http2")
     schema = admin.request("GET", maps).headers["X-Kubernetes-PF-FlowSchema-UID"]
     assert schema == admin.flowschemas.get("exempt")["metadata"]["uid"]
 

@@ -2,11 +2,9 @@
 //! Warnings may quote client input, so they are escaped.
 
 use futures::StreamExt as _;
-use http::header::{CACHE_CONTROL, CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue, WARNING};
-use http_body::Body as _;
+use http::header::{CACHE_CONTROL, HeaderMap, HeaderName, HeaderValue, WARNING};
 use kijabi_common::tasks::Shutdown;
 
-use crate::base::body;
 use crate::base::exchange::{Response, Warnings};
 use crate::base::streamed::{self, Part};
 
@@ -49,16 +47,6 @@ pub(super) fn decorate(
     response
 }
 
-/// The response to a HEAD request: only the headers, with the body's length.
-pub(super) fn without_body(response: Response) -> Response {
-    let (mut parts, content) = response.into_parts();
-    // A proxied response already has one.
-    if let Some(length) = content.size_hint().exact() {
-        parts.headers.entry(CONTENT_LENGTH).or_insert(HeaderValue::from(length));
-    }
-    http::Response::from_parts(parts, body::full(""))
-}
-
 /// `299 - "text"`, with the text quoted and kept to one line.
 fn warning_value(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
@@ -95,6 +83,7 @@ mod tests {
     use http_body_util::BodyExt as _;
 
     use super::*;
+    use crate::base::body;
 
     #[tokio::test]
     async fn a_stop_ends_a_watch_cleanly_and_a_log_in_an_error() {

@@ -12,11 +12,11 @@ mod inflight;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::header;
-use http::{Method, StatusCode};
+use http::{StatusCode, header};
 use kijabi_common::clock;
 use kijabi_common::panics::{self, Panic};
 use kijabi_common::tasks::Shutdown;
+use kijabi_net::head;
 
 use crate::backend::metrics::Metrics;
 use crate::base::body::RequestBody;
@@ -79,7 +79,7 @@ impl Filters {
         let started = clock::now();
         let (mut parts, body) = request.into_parts();
         let audit_id = decorate::audit_id(&parts.headers);
-        let is_head = parts.method == Method::HEAD;
+        let method = parts.method.clone();
         let accept = parts.headers.get(header::ACCEPT).cloned();
         let takes_gzip = compress::accepts_gzip(&parts.headers);
         let warnings = Warnings::default();
@@ -132,9 +132,7 @@ impl Filters {
         if takes_gzip && !(info.is_long_running() && Collection::is_in(&response)) {
             response = compress::compressed(response).await;
         }
-        if is_head {
-            response = decorate::without_body(response);
-        }
+        response = head::response_to(&method, response);
         response = self.end_at_shutdown(response, &info, served);
         match seats {
             Some(seats) => delivery::paced(response, seats, self.request_timeout),
