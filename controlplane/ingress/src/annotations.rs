@@ -108,6 +108,11 @@ impl Settings {
         settings
     }
 
+    /// Whether clients must send credentials, for basic or external authentication.
+    pub(crate) fn authenticates(&self) -> bool {
+        self.has_basic_auth || self.external_auth.is_some()
+    }
+
     /// `proxy-send-timeout`, or its default.
     pub(crate) fn effective_send_timeout(&self) -> Duration {
         self.send_timeout.or(self.read_timeout).unwrap_or(RESPONSE_TIMEOUT)

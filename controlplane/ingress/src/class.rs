@@ -113,8 +113,10 @@ pub(crate) async fn ensure(client: &kube::Client, retry: Duration) {
         let made = async {
             // The newest default class wins, and this one must not displace another.
             let is_first = !api.list(&ListParams::default()).await?.items.iter().any(is_default);
-            // Browsers remember HSTS for a year, so no upgrade adds it to an existing class.
-            let notes = json!({annotation: is_first.to_string(), HSTS: "true"});
+            // No upgrade adds these to an existing class: browsers remember HSTS for a year, and the
+            // redirect loops behind an unlisted proxy that terminates TLS.
+            let notes =
+                json!({annotation: is_first.to_string(), HSTS: "true", SSL_REDIRECT: "true"});
             let class = json!({"metadata": {"name": CLASS, "annotations": notes},
                 "spec": {"controller": CONTROLLER}});
             let class = kijabi_client::json::decode(&class).expect("it is an IngressClass");

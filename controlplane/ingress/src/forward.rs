@@ -1,6 +1,7 @@
 //! Handles one request: routing, redirects, access rules, proxying, and upgrades such as WebSocket.
 
 mod admit;
+mod https;
 mod passthrough;
 mod subrequest;
 
@@ -45,8 +46,6 @@ const NAME: HeaderValue = HeaderValue::from_static("kijabi");
 const HSTS: HeaderValue = HeaderValue::from_static("max-age=31536000; includeSubDomains");
 /// Marks requests to external names, which may lead back here (RFC 8586).
 const LOOP: &str = "cdn-loop";
-/// Certificate authorities fetch this over plain HTTP.
-const ACME: &str = "/.well-known/acme-challenge";
 
 /// A request's parsed host and path.
 struct RequestInfo<'a> {
@@ -229,7 +228,8 @@ impl Forwarder {
             *response.status_mut() = StatusCode::NO_CONTENT;
             Some(Ok(response))
         } else {
-            self.https_location(asked, rule).map(|it| redirect(StatusCode::PERMANENT_REDIRECT, &it))
+            self.https_location(asked, found)
+                .map(|it| redirect(StatusCode::PERMANENT_REDIRECT, &it))
         };
         if let Some(answer) = early {
             edits.response = asked.expand(rule, &parts, &settings.snippet.response)?;
@@ -285,26 +285,6 @@ impl Forwarder {
             _ => rule.outcomes.count(answer.as_ref().map(Response::status)),
         }
         answer
-    }
-
-    fn https_location(&self, asked: &RequestInfo<'_>, rule: &Rule) -> Option<String> {
-        let (settings, host, from) = (&rule.site.settings, &asked.host, asked.from);
-        let is_wanted = settings.force_ssl_redirect
-            || (settings.ssl_redirect
-                && self.certificates.expects_tls(&host.name, &self.routes.read()));
-        if from.is_https || !is_wanted || rule.pattern.text.starts_with(ACME) {
-            return None;
-        }
-        let uri = asked.request_uri();
-        let uri = uri.strip_suffix('/').filter(|_| !settings.preserves_slash).unwrap_or(uri);
-        // A client that names the HTTP port reaches this machine without a port mapping.
-        let is_direct =
-            !from.is_proxied && host.port == Some(from.port) && !matches!(self.https_port, 0 | 443);
-        Some(if settings.redirects_with_port || is_direct {
-            format!("https://{}:{}{uri}", host.name, self.https_port)
-        } else {
-            format!("https://{}{uri}", host.name)
-        })
     }
 
     async fn proxy(

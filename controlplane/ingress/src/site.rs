@@ -10,7 +10,7 @@ use kube::ResourceExt as _;
 use regex::bytes::{Regex, RegexBuilder};
 
 use crate::access::Users;
-use crate::annotations::{SHARE_WITH, Settings};
+use crate::annotations::{NGINX, SHARE_WITH, Settings};
 use crate::class::{ClassSettings, PASSTHROUGH};
 use crate::failure::Problem;
 use crate::limits::{REGEX_BYTES_MAX, REGEXES_MAX};
@@ -28,6 +28,8 @@ pub(crate) struct Site {
     pub(crate) key: Key,
     pub(crate) settings: Settings,
     pub(crate) users: Option<Users>,
+    /// Whether it has a `tls` section, even one whose certificate is missing.
+    pub(crate) has_tls: bool,
     pub(crate) meter: Arc<Meter>,
 }
 
@@ -226,7 +228,7 @@ impl Compiled {
                 may_pass && patterns.iter().all(|it| has_root(&it.0)),
             );
         }
-        let site = Arc::new(Site { key, settings, users, meter });
+        let site = Arc::new(Site { key, settings, users, has_tls: has_tls(&ingress), meter });
         let rule = |(pattern, backend)| {
             let target = Target::of(&site.key.namespace, backend);
             Arc::new(Rule { outcomes: Outcomes::default(), pattern, target, site: site.clone() })
@@ -261,10 +263,20 @@ impl Compiled {
     }
 }
 
+fn has_tls(ingress: &Ingress) -> bool {
+    ingress.spec.iter().flat_map(|it| &it.tls).any(|it| !it.is_empty())
+}
+
 fn settings_of(ingress: &Ingress, class: &ClassSettings) -> Settings {
     let mut settings = Settings::parse(&class.with_defaults(ingress.annotations()));
-    let has_tls = ingress.spec.iter().flat_map(|it| &it.tls).any(|it| !it.is_empty());
-    settings.force_ssl_redirect |= settings.ssl_redirect && has_tls;
+    if has_tls(ingress) {
+        settings.force_ssl_redirect |= settings.ssl_redirect;
+        let key = format!("{NGINX}ssl-redirect");
+        let is_declined = !settings.force_ssl_redirect && ingress.annotations().contains_key(&key);
+        if is_declined && settings.authenticates() {
+            settings.ignored.push(format!("{key} (authentication needs HTTPS)"));
+        }
+    }
     // They would be checked against the proxy's address, and might admit all of its clients.
     if class.has_invalid_proxies && !(settings.allowed.is_empty() && settings.denied.is_empty()) {
         let why = "it has source ranges, and the IngressClass has an invalid list of proxies";
@@ -279,7 +291,7 @@ fn check_passthrough(settings: &mut Settings, may_pass: bool, has_roots: bool) {
         format!("is off until the IngressClass kijabi has the annotation {PASSTHROUGH}: \"true\"")
     } else if !has_roots {
         "needs hosts without wildcards, each with the path /".to_owned()
-    } else if settings.has_basic_auth || settings.external_auth.is_some() {
+    } else if settings.authenticates() {
         "would bypass authentication".to_owned()
     } else {
         return;

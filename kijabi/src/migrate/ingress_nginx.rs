@@ -56,8 +56,8 @@ async fn take(client: &Client, data: &Path) -> anyhow::Result<()> {
     let config = Api::<ConfigMap>::namespaced(client.clone(), &namespace).get_opt(&name).await?;
     let Translation { mut annotations, warnings } =
         translate(config.and_then(|it| it.data).unwrap_or_default());
-    // A new class has HSTS by default.
-    annotations.retain(|key, _| *key == HSTS || !class.annotations().contains_key(*key));
+    // Only what a new class has by default is turned off; other values are the administrator's.
+    annotations.retain(|key, value| value == "false" || !class.annotations().contains_key(*key));
     let taken: Vec<_> = annotations.iter().map(|(key, value)| format!("{key}={value}")).collect();
     annotations.insert(TAKEN_FROM, format!("{namespace}/{name}"));
     let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
@@ -102,8 +102,9 @@ fn translate(mut config: BTreeMap<String, String>) -> Translation {
     for (key, default, annotation) in
         [("ssl-redirect", true, SSL_REDIRECT), ("force-ssl-redirect", false, FORCE_SSL_REDIRECT)]
     {
-        if take_switch(&mut config, key).unwrap_or(default) {
-            result.annotations.insert(annotation, "true".to_owned());
+        let is_on = take_switch(&mut config, key).unwrap_or(default);
+        if is_on || default {
+            result.annotations.insert(annotation, is_on.to_string());
         }
     }
     // The built-in header always includes subdomains, and browsers remember it for a year.
@@ -167,7 +168,11 @@ mod tests {
             ("", "ssl-redirect=true", ""),
             ("hsts=false", "hsts=false ssl-redirect=true", ""),
             ("hsts=true hsts-include-subdomains=false", "hsts=false ssl-redirect=true", ""),
-            ("ssl-redirect=false force-ssl-redirect=True", "force-ssl-redirect=true", ""),
+            (
+                "ssl-redirect=false force-ssl-redirect=True",
+                "force-ssl-redirect=true ssl-redirect=false",
+                "",
+            ),
             (
                 "ssl-redirect=no global-auth-url=x",
                 "ssl-redirect=true",

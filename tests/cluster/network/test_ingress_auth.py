@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from harness import eventually, lab
-from harness.network import endpoint_slice, expose
+from harness.network import endpoint_slice, expose, head
 from harness.objects import named
 from harness.own_lab import third_party
 from harness.private_node import empty_machine
@@ -46,7 +46,7 @@ class Backend(http.server.BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(json.dumps(seen).encode())
 
-    do_POST = do_GET
+    do_POST = do_HEAD = do_GET
 
     def log_message(self, *_):
         pass
@@ -303,6 +303,63 @@ def test_cors_headers_go_to_allowed_origins_and_a_preflight_needs_no_login(clust
 
 def turn(api, switch, value):
     api.ingressclasses.patch("kijabi", {"metadata": {"annotations": {f"kijabi.io/{switch}": value}}})
+
+
+def test_a_new_class_redirects_hosts_that_expect_tls(cluster):
+    challenge = "/.well-known/acme-challenge/t"
+    route(cluster, "new", {}, tls=[{"secretName": "not-issued-yet"}])
+    route(cluster, "solver", {}, [challenge], host="new.example")
+    route(cluster, "declined", {"ssl-redirect": "false"}, tls=[{}])
+    route(cluster, "without", {})
+    answer = ask("new", "/a?b")
+    assert (answer.status, answer.headers["Location"]) == (308, "https://new.example/a?b")
+    assert ask("new", tls=True).status == ask("new", challenge).status == 200
+    assert ask("declined").status == ask("without").status == 200
+
+
+@pytest.fixture
+def old_class(cluster):
+    turn(cluster, "ssl-redirect", None)
+    yield
+    turn(cluster, "ssl-redirect", "true")
+    turn(cluster, "forwarded-headers-from", None)
+
+
+@pytest.mark.parametrize("kind", ["basic", "external"])
+def test_no_password_is_asked_for_or_accepted_over_http(cluster, old_class, kind):
+    cluster.secrets.create(named(kind, stringData={"auth": "u:{PLAIN}p"}))
+    notes = {"auth-type": "basic", "auth-secret": kind} if kind == "basic" else {"auth-url": SSO}
+    login, acme = ANN | {"Authorization": "Basic dTpw"}, "/.well-known/acme-challenge"
+    route(cluster, kind, notes, ["/", acme], tls=[{}])
+    route(cluster, f"{kind}-solver", {}, [f"{acme}/solver"], host=f"{kind}.example")
+    route(cluster, f"{kind}-declined", notes | {"ssl-redirect": "false"}, tls=[{}])
+    route(cluster, f"{kind}-clear", notes)
+    # The tls section is another Ingress's, which has no password.
+    route(cluster, f"{kind}-open", {}, tls=[{}])
+    route(cluster, f"{kind}-admin", notes, ["/admin"], host=f"{kind}-open.example")
+    eventually(lambda: ask(f"{kind}-open").status == 200)
+    eventually(lambda: ask(kind, "/", login, tls=True).status == 200)
+
+    Backend.asked = None
+    secure = {"X-Forwarded-Proto": "https"}
+    places = [("", "/"), ("", acme), ("-declined", "/"), ("-open", "/admin"), ("-open", "/ADMIN")]
+    for suffix, path in places:
+        for headers in ({}, login, login | secure):
+            assert ask(kind + suffix, path, headers).status == 308, (suffix, path, headers)
+    assert Backend.asked is None
+    assert ask(kind, tls=True).status == ask(f"{kind}-clear").status == 401
+    assert ask(kind, f"{acme}/own").status == ask(kind, f"{acme}/solver").status == 200
+    assert "needs HTTPS" in wait_event(cluster, f"{kind}-declined", "IgnoredAnnotations")["message"]
+
+    turn(cluster, "forwarded-headers-from", "127.0.0.1")
+    eventually(lambda: ask(kind, "/", login | secure).status == 200)
+    assert ask(kind, "/", login).status == 308
+
+
+def test_head_has_no_body_over_http2(cluster):
+    route(cluster, "head", {})
+    for name, status in {"head": 200, "unknown": 404}.items():
+        assert head("https://127.0.0.1/", f"-HHost: {name}.example") == status
 
 
 def test_a_host_has_the_certificate_of_its_own_ingress_and_hsts(cluster):

@@ -77,7 +77,8 @@ def test_ingress_by_host_and_path_with_tls(kubectl, module_api, tmp_path):
     options = f"--cacert {cert} --connect-to ::{lab.ADDRESSES[lab.MASTER]}:"
     eventually(lambda: outside(f"{options} https://{host}/").startswith("v1-"))
     eventually(lambda: outside(f"{options} https://{host}/version") == "2")
-    assert eventually(lambda: outside(f"{options} http://b.{host}/")).startswith("v2-")
+    for name in (host, f"b.{host}"):
+        assert " 308 " in eventually(lambda: outside(f"{options} -I http://{name}/"))
     assert eventually(lambda: outside(f"{options} --insecure https://b.{host}/")).startswith("v2-")
     expected = [{"ip": lab.ADDRESSES[lab.MASTER]}]
     module_api.ingresses.wait("site", lambda it: it["status"]["loadBalancer"]["ingress"] == expected)

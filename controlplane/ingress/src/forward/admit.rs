@@ -3,7 +3,8 @@
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
-use super::{ACME, Forwarder, RequestInfo};
+use super::https::is_challenge_of;
+use super::{Forwarder, RequestInfo};
 use crate::access;
 use crate::failure::Failure;
 use crate::routes::Found;
@@ -31,13 +32,11 @@ impl Forwarder {
         // An authentication service must see the same path as the backend.
         let (uri, none, own) = (asked.sent_uri(), HeaderMap::new(), &found.rule.site);
         let values = asked.values(found.rule, &uri, parts, &none);
-        let is_challenge = found.rule.pattern.text.starts_with(ACME)
-            && asked.path.sent.strip_prefix(ACME).is_some_and(|it| it.starts_with('/'));
         let mut request = Vec::new();
         let unguarded = Some(own).filter(|it| !it.is_guarded());
         for site in found.guards.iter().copied().chain(unguarded) {
             let (settings, is_own) = (&site.settings, site.key == own.key);
-            let verdict = if is_own && is_challenge {
+            let verdict = if is_challenge_of(site, asked, found.rule) {
                 access::check(settings, None, values.client, values.headers).await.map(|()| None)
             } else {
                 self.authorize(asked, site, &values, &mut edits.response).await
