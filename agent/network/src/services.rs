@@ -12,7 +12,7 @@ use kijabi_client::ANNOUNCED_BY;
 use kijabi_client::cache::{Cache, IndexFn, Key, spawn_watch, spawn_watch_of};
 use kijabi_common::ip::{Dual, Family};
 use kijabi_common::tasks::Shutdown;
-use kijabi_model::well_known::{SERVICE_LABEL, TRIGGER_TIME};
+use kijabi_model::well_known::{HEADLESS_LABEL, SERVICE_LABEL, TRIGGER_TIME};
 use kube::runtime::watcher;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -98,7 +98,9 @@ impl Directory {
         self.slices.subscribe(move |change| {
             let [old, new] = [&change.old, &change.new].map(|it| trigger_time(it.as_ref()?));
             // What happened before this agent ran says nothing about its speed.
-            if let Some(time) = new.filter(|time| *time >= since && new != old) {
+            if let Some(time) = new.filter(|time| *time >= since && new != old)
+                && !is_headless(change.latest())
+            {
                 let family = Family::named(&change.latest().address_type).unwrap_or_default();
                 sink.triggers.lock().entry(Key::of(&**change.latest())).or_insert((family, time));
             }
@@ -154,6 +156,11 @@ fn addresses_of_endpoints(slice: &EndpointSlice) -> Vec<String> {
     let endpoints = slice.endpoints.iter().flatten();
     let addresses = endpoints.filter_map(|it| it.addresses.first()?.parse::<IpAddr>().ok());
     addresses.map(|it| it.to_string()).collect()
+}
+
+/// Whether a slice is only for DNS. kube-proxy goes by this label, whatever its value or the Service.
+pub(crate) fn is_headless(slice: &EndpointSlice) -> bool {
+    slice.metadata.labels.as_ref().is_some_and(|it| it.contains_key(HEADLESS_LABEL))
 }
 
 fn trigger_time(slice: &EndpointSlice) -> Option<i64> {

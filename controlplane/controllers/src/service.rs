@@ -9,11 +9,9 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kijabi_client::pod_view::{Container, PodView};
 use kijabi_client::{Cache, Key, ObjectChange, WorkQueue};
 use kijabi_common::ip::{Dual, Family};
+use kijabi_model::well_known::HEADLESS_LABEL;
 
 use crate::pods::{candidates, is_finished, is_ready, node_of};
-
-/// The label that marks Endpoints and slices of headless Services.
-pub(crate) const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 
 /// The labels pods must have, if the Service selects any.
 pub(crate) fn selector_of(service: &Service) -> Option<&BTreeMap<String, String>> {

@@ -8,6 +8,8 @@ pub const HOSTNAME: &str = "kubernetes.io/hostname";
 pub const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// The label that ties an EndpointSlice to its Service.
 pub const SERVICE_LABEL: &str = "kubernetes.io/service-name";
+/// The label that marks Endpoints and slices of headless Services.
+pub const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 /// The taint of a node that is not ready.
 pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
 /// The taint of a node that has stopped reporting.

@@ -184,6 +184,21 @@ def test_hand_written_slices(api, ips, second):
     expect(api, "client", f"{name}:81", "second")
 
 
+def test_labels_take_a_slice_or_a_service_from_the_proxy(api, ips):
+    def label(objects, name, value):
+        objects.patch("labelled", {"metadata": {"labels": {f"service.kubernetes.io/{name}": value}}})
+
+    address = expose(api, "labelled", selector=None)["clusterIP"]
+    api.endpointslices.create(endpoint_slice("labelled", "labelled", [ips["a"]]))
+    expect(api, "client", address, "a")
+    for objects, name in [(api.endpointslices, "headless"), (api.services, "service-proxy-name")]:
+        label(objects, name, "")
+        expect(api, "client", address, "failed")
+        assert address in api.exec("client", f"nslookup -type=a labelled.{api.namespace}.svc.cluster.local")
+        label(objects, name, None)
+        expect(api, "client", address, "a")
+
+
 @conformance("no conflict between pods with same hostPort but different hostIP and protocol")
 def test_host_ports(api):
     node, port = lab.ADDRESSES[W1], 14323

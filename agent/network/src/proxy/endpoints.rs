@@ -8,6 +8,8 @@ use k8s_openapi::api::core::v1::ServicePort;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use kijabi_common::ip::{Family, OfFamily as _};
 
+use crate::services::is_headless;
+
 /// The node for which endpoints are selected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Topology {
@@ -32,9 +34,14 @@ pub(super) struct Targets {
 struct Candidate<'a> {
     endpoint: &'a Endpoint,
     is_ready: bool,
-    /// Terminating, but still serving.
-    is_draining: bool,
+    is_terminating: bool,
+    is_serving: bool,
     is_local: bool,
+}
+
+/// Whether the proxy of this family uses a slice.
+pub(super) fn is_proxied(slice: &EndpointSlice, family: Family) -> bool {
+    slice.address_type == family.name() && !is_headless(slice)
 }
 
 /// The endpoints that take connections to `port`.
@@ -44,7 +51,7 @@ pub(super) fn targets<'a>(
     topology: &Topology,
 ) -> Targets {
     let mut found: BTreeMap<SocketAddr, Candidate<'a>> = BTreeMap::new();
-    for slice in slices.into_iter().filter(|slice| slice.address_type == topology.family.name()) {
+    for slice in slices.into_iter().filter(|slice| is_proxied(slice, topology.family)) {
         let Some(number) = port_number(slice, port) else { continue };
         for endpoint in slice.endpoints.iter().flatten() {
             let address = endpoint.addresses.first().and_then(|it| it.parse::<IpAddr>().ok());
@@ -53,8 +60,9 @@ pub(super) fn targets<'a>(
             };
             let (key, candidate) =
                 (SocketAddr::new(address, number), candidate(endpoint, topology));
-            // An endpoint may briefly be in two slices. The ready copy wins.
-            if found.get(&key).is_none_or(|known| candidate.is_ready && !known.is_ready) {
+            // An endpoint may briefly be in two slices, or a new pod have a terminating one's address.
+            let rank = |it: &Candidate<'_>| (!it.is_terminating, it.is_ready);
+            if found.get(&key).is_none_or(|known| rank(&candidate) > rank(known)) {
                 found.insert(key, candidate);
             }
         }
@@ -67,12 +75,11 @@ pub(super) fn targets<'a>(
 
 fn candidate<'a>(endpoint: &'a Endpoint, topology: &Topology) -> Candidate<'a> {
     let conditions = endpoint.conditions.clone().unwrap_or_default();
-    let is_ready = conditions.ready.unwrap_or(true);
     Candidate {
         endpoint,
-        is_ready,
-        is_draining: conditions.terminating.unwrap_or(false)
-            && conditions.serving.unwrap_or(is_ready),
+        is_ready: conditions.ready.unwrap_or(true),
+        is_terminating: conditions.terminating.unwrap_or(false),
+        is_serving: conditions.serving.unwrap_or(true),
         is_local: endpoint.node_name.as_ref().is_some_and(|node| *node == topology.node),
     }
 }
@@ -99,7 +106,7 @@ fn usable(
         chosen.map(|(address, _)| *address).collect()
     };
     let ready = those(|it| it.is_ready);
-    if ready.is_empty() { those(|it| it.is_draining) } else { ready }
+    if ready.is_empty() { those(|it| it.is_terminating && it.is_serving) } else { ready }
 }
 
 type HintFilter = fn(&Endpoint, &Topology) -> bool;
@@ -180,6 +187,17 @@ mod tests {
         assert_eq!(chosen(json!([starts, ends]), None), (vec![], vec![]));
         let bare = json!([{"addresses": ["172.16.0.9"]}]);
         assert_eq!(chosen(bare, None), (vec![9], vec![]), "without conditions it is ready");
+    }
+
+    #[test]
+    fn an_endpoint_serves_by_default_unless_a_new_pod_has_its_address() {
+        let conditions = json!({"ready": false, "terminating": true});
+        let old = json!({"addresses": ["172.16.0.1"], "conditions": conditions});
+        assert_eq!(chosen(json!([old]), None).0, [1]);
+        let new = endpoint(1, "there", "starts", Value::Null);
+        for both in [json!([old, new]), json!([new, old])] {
+            assert_eq!(chosen(both, None), (vec![], vec![]));
+        }
     }
 
     #[test]

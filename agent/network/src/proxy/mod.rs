@@ -289,7 +289,7 @@ impl ServiceProxy {
                 continue;
             }
             let mut slices = self.directory.slices_of(key);
-            slices.retain(|it| it.address_type == family.name());
+            slices.retain(|it| endpoints::is_proxied(it, family));
             if is_dns {
                 let range_of = |node: &str| own.or_else(|| self.built_in_range(node, family));
                 let main = alias.map(|_| self.directory.slices_of(&kube_dns())).unwrap_or_default();
@@ -299,7 +299,7 @@ impl ServiceProxy {
             if *key == api {
                 self.use_external_servers(&mut slices);
             }
-            let service = service.filter(|_| is_ours);
+            let service = service.filter(|it| is_ours && plan::is_ours(it));
             let service = state.budget.admit(key, service, &slices);
             let slices = slices.iter().map(AsRef::as_ref);
             let rules = service.map(|it| plan::rules(&it, slices, &state.context));

@@ -133,7 +133,7 @@ pub(super) fn add_dns_alias(rules: &mut Rules, alias: IpAddr) {
 }
 
 /// Whether no other proxy takes care of it.
-fn is_ours(service: &Service) -> bool {
+pub(super) fn is_ours(service: &Service) -> bool {
     let labels = service.metadata.labels.as_ref();
     labels.is_none_or(|it| !it.contains_key("service.kubernetes.io/service-proxy-name"))
 }

@@ -351,3 +351,23 @@ fn each_family_has_its_own_addresses_and_the_kernel_takes_them() {
         assert!(!six.contains("192.0.2") && !six.contains("172.16"), "{six}");
     }
 }
+
+#[test]
+fn labels_hide_what_they_hide_from_kube_proxy() {
+    const HEADLESS: &str = "service.kubernetes.io/headless";
+    const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
+    let forwarded = planned(json!({}), &[(1, "here")]);
+    let refused = planned(json!({}), &[]);
+    assert_ne!(forwarded, refused);
+    for (on_service, on_slice, wanted) in [
+        ("other", HEADLESS, &refused),
+        (PROXY_NAME, "other", &Rules::default()),
+        (HEADLESS, PROXY_NAME, &forwarded),
+    ] {
+        let mut service = service("web", "10.96.0.7", json!({}));
+        service.metadata.labels = Some([(on_service.to_owned(), String::new())].into());
+        let mut slice = slice(&[(1, "here")]);
+        slice.metadata.labels = Some([(on_slice.to_owned(), "false".to_owned())].into());
+        assert_eq!(&rules(&service, [&slice], &context()), wanted, "{on_service} {on_slice}");
+    }
+}
