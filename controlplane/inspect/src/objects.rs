@@ -87,7 +87,9 @@ pub(crate) fn pod_state(status: &Value, is_terminating: bool) -> (&str, Health) 
         ("Succeeded", ..) => ("Completed", Health::Done),
         ("Failed", ..) => (status["reason"].as_str().or(failed).unwrap_or("Failed"), Health::Bad),
         _ if condition(status, "Ready", "True").is_some() => ("Running", Health::Good),
-        (_, Some(reason), _) | (.., Some(reason @ "Unschedulable")) => (reason, Health::Bad),
+        (_, Some(reason), _) | (.., Some(reason @ ("Unschedulable" | "SchedulerError"))) => {
+            (reason, Health::Bad)
+        }
         (.., Some(reason)) => (reason, Health::Waiting),
         ("Running", ..) => ("NotReady", Health::Waiting),
         _ if status.has("containerStatuses") => ("Starting", Health::Waiting),

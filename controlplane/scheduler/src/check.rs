@@ -79,6 +79,11 @@ impl<'a> Check<'a> {
         self.barred.as_deref().or_else(|| self.filters.iter().find_map(|filter| filter.error()))
     }
 
+    /// The error behind the last refusal with [`Reason::Failed`].
+    pub(crate) fn failure(&self) -> String {
+        self.filters.iter().find_map(|filter| filter.failure()).unwrap_or_default()
+    }
+
     /// Simulates adding `other` to the node at `slot`, or removing it.
     pub fn moved(&mut self, cluster: &Cluster, slot: Slot, other: &PodInfo, there: bool) {
         let view = View { pod: self.pod, cluster, imagined: None };

@@ -27,14 +27,30 @@ pub(crate) enum ClaimError {
     ClassNotFound { request: String, class: String },
     #[error("request {request}: {detail}")]
     InvalidSelector { request: String, detail: String },
-    #[error("request {request}: CEL runtime error: {fault}")]
-    SelectorFailed { request: String, fault: kijabi_cel::Fault },
+    #[error(transparent)]
+    Allocation(#[from] AllocationError),
     #[error("timed out trying to allocate devices")]
     BudgetExhausted,
     #[error("device binding failed: claim={claim}, reason={reason}, message={message:?}")]
     BindingFailed { claim: String, reason: String, message: String },
     #[error("device binding timeout: claim={0}")]
     BindingTimeout(String),
+}
+
+/// What the allocator on one node takes for a mistake. It ends the attempt, even if other nodes fit.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum AllocationError {
+    /// `owner` is the claim or class that has the selector.
+    #[error("{owner}: selector #{index} on device {device}: CEL runtime error: {fault}")]
+    Selector { owner: String, index: usize, device: String, fault: String },
+    #[error("{request}: asks for all devices, but resource pool {pool} is currently being updated")]
+    IncompletePool { request: String, pool: String },
+    #[error(
+        "{request}: cannot add device {device} because a claim constraint would not be satisfied"
+    )]
+    Constraint { request: String, device: String },
+    #[error("claim {claim}: number of requested devices {count} exceeds the claim limit of {max}")]
+    TooManyDevices { claim: Key, count: usize, max: usize },
 }
 
 /// Why the binding cycle of an assumed pod failed.

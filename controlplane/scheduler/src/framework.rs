@@ -151,6 +151,8 @@ pub enum Reason {
     NoDevices,
     /// The node does not declare a feature that the pod needs.
     Features,
+    /// The filter has failed, which ends the attempt. [`Filter::failure`] says why.
+    Failed,
 }
 
 /// A filter's rejection of a node.
@@ -216,6 +218,11 @@ pub trait Filter {
     fn error(&self) -> Option<&str> {
         None
     }
+
+    /// The error behind its last refusal with [`Reason::Failed`].
+    fn failure(&self) -> Option<String> {
+        None
+    }
 }
 
 /// A score prepared for one pod and the nodes that passed the filters.
@@ -247,6 +254,7 @@ impl fmt::Display for Reason {
         f.write_str(match self {
             Self::Unschedulable => "node(s) were unschedulable",
             Self::Features => "node(s) didn't match Pod's required features",
+            Self::Failed => "node(s) made a filter fail",
             Self::NodeName => "node(s) didn't match the requested node name",
             Self::Taint => "node(s) had untolerated taint(s)",
             Self::Affinity => "node(s) didn't match Pod's node affinity/selector",

@@ -212,7 +212,10 @@ fn select_victims_on_node(
     }
     victims.sort_by_key(importance);
     let candidate = Candidate { slot, victims, pdb_violations };
-    outcome.map(|()| candidate).map_err(|refusal| texts_of(refusal.reason, check.pod))
+    outcome.map(|()| candidate).map_err(|refusal| match refusal.reason {
+        Reason::Failed => vec![check.failure()],
+        reason => texts_of(reason, check.pod),
+    })
 }
 
 #[cfg(test)]

@@ -117,8 +117,12 @@ async fn scheduling_loop(term: &Arc<Term>) {
             }
             Err(refused) => {
                 drop(permit);
-                metrics::attempted(&pod.profile.name, "unschedulable", attempt);
-                deallocate_unused(&term.client, &term.shared, &pod).await;
+                if matches!(refused.next, Next::Retry) {
+                    metrics::attempted(&pod.profile.name, "error", attempt);
+                } else {
+                    metrics::attempted(&pod.profile.name, "unschedulable", attempt);
+                    deallocate_unused(&term.client, &term.shared, &pod).await;
+                }
                 let permit = acquire(&term.status_writes).await;
                 let (term, cut) = (term.clone(), term.cut.clone());
                 tasks::spawn_isolated("refuse", cut, async move {
@@ -174,8 +178,10 @@ fn decide(
         // The resources reserved by its nomination are free again.
         state.queue.notice(Event::PodRemoved, clock::now());
     }
-    if let Err(refused) = &decision {
-        state.queue.refused(&pod.uid, refused.plugins, clock::now());
+    match &decision {
+        Ok(_) => {}
+        Err(Unschedulable { next: Next::Retry, .. }) => state.queue.failed(&pod.uid, clock::now()),
+        Err(refused) => state.queue.refused(&pod.uid, refused.plugins, clock::now()),
     }
     Some(decision)
 }
@@ -365,12 +371,13 @@ impl Term {
         tracing::debug!(pod = %pod.key, message = refused.message, "no node for the pod");
         self.note(pod, &*object, FAILED, refused.message.clone());
         let present = nominated_node(&object);
-        let nominated = match &refused.next {
-            Next::Wait => present,
-            Next::WaitAnywhere => None,
-            Next::Preempt(plan) => Some(plan.node.as_str()),
+        let (reason, nominated) = match &refused.next {
+            Next::Wait => ("Unschedulable", present),
+            Next::WaitAnywhere => ("Unschedulable", None),
+            Next::Retry => ("SchedulerError", None),
+            Next::Preempt(plan) => ("Unschedulable", Some(plan.node.as_str())),
         };
-        self.write_condition(&object, "Unschedulable", &refused.message, nominated).await;
+        self.write_condition(&object, reason, &refused.message, nominated).await;
         if let Next::Preempt(plan) = &refused.next
             && let Ok(_preempts) = self.preemptions.acquire().await
         {

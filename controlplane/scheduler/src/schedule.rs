@@ -33,6 +33,8 @@ pub enum Next {
     Wait,
     /// It waits, and its nomination is cleared.
     WaitAnywhere,
+    /// A filter has failed. It is tried again after a backoff, and its nomination is cleared.
+    Retry,
     /// It preempts other pods.
     Preempt(Preemption),
 }
@@ -48,7 +50,10 @@ pub(crate) fn propose(
         return advice;
     }
     let mut check = Check::prepare(pod, cluster);
-    let (mut feasible, refusals) = find_feasible(&mut check, cluster, None);
+    // The decision meets the same failure, and reports it.
+    let Ok((mut feasible, refusals)) = find_feasible(&mut check, cluster, None) else {
+        return advice;
+    };
     feasible.extend(nominated(&mut check, cluster, None));
     if feasible.is_empty() {
         advice.victims = preemption::propose(&mut check, cluster, &refusals, random);
@@ -74,7 +79,9 @@ pub fn decide(
             dynamic_resources::reserve(pod, cluster, node);
         }
         Err(Unschedulable { next: Next::Wait, .. }) => {}
-        Err(Unschedulable { next: Next::WaitAnywhere, .. }) => drop(cluster.release(&pod.uid)),
+        Err(Unschedulable { next: Next::WaitAnywhere | Next::Retry, .. }) => {
+            cluster.release(&pod.uid);
+        }
         Err(Unschedulable { next: Next::Preempt(plan), .. }) => {
             plan.victims.iter().for_each(|one| cluster.expect_end(&one.uid));
             for other in &plan.displaced {
@@ -105,7 +112,7 @@ fn schedule(
     if let Some(slot) = nominated(&mut check, cluster, advice) {
         return Ok(cluster.node(slot).name.clone());
     }
-    let (feasible, refusals) = find_feasible(&mut check, cluster, advice);
+    let (feasible, refusals) = find_feasible(&mut check, cluster, advice)?;
     let chosen = match feasible.as_slice() {
         [] => return Err(post_filter(&mut check, cluster, &refusals, advice, random)),
         [only] => *only,
@@ -134,40 +141,49 @@ fn nominated(check: &mut Check<'_>, cluster: &Cluster, advice: Option<&Advice>) 
     accept(check, cluster, slot, advice).ok().map(|()| slot)
 }
 
-/// The nodes that pass all filters, until enough are found.
+/// The feasible nodes, and the others with their refusals.
+type Filtered = (Vec<Slot>, Vec<(Slot, Refusal)>);
+
+/// The nodes that pass all filters, until enough are found or a filter fails.
 fn find_feasible(
     check: &mut Check<'_>,
     cluster: &mut Cluster,
     advice: Option<&Advice>,
-) -> (Vec<Slot>, Vec<(Slot, Refusal)>) {
+) -> Result<Filtered, Unschedulable> {
     // A DaemonSet pod names its node, so the others need not be evaluated.
     let pod = check.pod;
     if let Some([name]) = pod.required_nodes.as_ref().and_then(|nodes| nodes.names()).as_deref()
         && let Some(slot) = cluster.find(name)
         && accept(check, cluster, slot, advice).is_ok()
     {
-        return (vec![slot], Vec::new());
+        return Ok((vec![slot], Vec::new()));
     }
     let all = cluster.order().len();
     let wanted = nodes_to_find(all, pod.profile.percentage);
     let start = cluster.next_start % all;
     let mut feasible = Vec::with_capacity(wanted);
     let mut refusals = Vec::new();
+    let mut has_failed = false;
     let order = std::mem::take(&mut *cluster.order_mut());
     for step in 0..all {
         let slot = order[(start + step) % all];
         match accept(check, cluster, slot, advice) {
             Ok(()) => feasible.push(slot),
+            Err(Refusal { reason: Reason::Failed, .. }) => has_failed = true,
             Err(refusal) => refusals.push((slot, refusal)),
         }
-        if feasible.len() >= wanted {
+        if has_failed || feasible.len() >= wanted {
             break;
         }
     }
     let looked_at = feasible.len() + refusals.len();
     *cluster.order_mut() = order;
     cluster.next_start = (start + looked_at) % all;
-    (feasible, refusals)
+    if has_failed {
+        let message = check.failure();
+        return Err(Unschedulable { message, plugins: PluginSet::default(), next: Next::Retry });
+    }
+    Ok((feasible, refusals))
 }
 
 /// How many feasible nodes are enough: all in small clusters, half and less in larger ones.

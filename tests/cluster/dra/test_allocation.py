@@ -38,6 +38,28 @@ def wait_for_event(api, text):
     eventually(lambda: any(text in event["message"] for event in api.events.list()), text)
 
 
+def test_a_selector_that_fails_on_one_node_is_an_error_until_that_device_goes(api, plugin):
+    name = api.namespace
+    api.resourceslices.create(named(f"{name}-odd", spec=slice_spec(name, lab.WORKERS[0], {"name": "odd"})))
+    large = selecting(f"device.capacity['{name}'].memory.isGreaterThan(quantity('8Gi'))")
+    api.resourceclaims.create(named("large", spec=claim_spec(name, **large)))
+    # The scheduler has seen that slice once it allocates the device.
+    odd = selecting(f"!('memory' in device.capacity['{name}'])")
+    api.resourceclaims.create(named("odd", spec=claim_spec(name, **odd)))
+    api.pods.create(user("probe", resourceClaimName="odd"))
+    api.pods.wait("probe", lambda it: it["spec"].get("nodeName"))
+    api.pods.delete("probe", gracePeriodSeconds=0)
+    api.resourceclaims.wait("odd", lambda it: "allocation" not in it["status"])
+    api.pods.create(user("p", resourceClaimName="large"))
+    waiting = api.pods.wait("p", lambda it: condition(it, "PodScheduled")["reason"] == "SchedulerError")
+    assert condition(waiting, "PodScheduled")["message"] == (
+        f'running "DynamicResources" filter plugin: claim {name}/large: selector #0 '
+        f"on device {name}/{lab.WORKERS[0]}/odd: CEL runtime error: no such key: memory"
+    )
+    api.resourceslices.delete(f"{name}-odd")
+    assert api.pods.wait_condition("p", "Ready")["spec"]["nodeName"] == NODE
+
+
 def test_pods_take_turns_on_the_only_matching_device(api, plugin):
     api.pods.create(user("first", resourceClaimTemplateName="large"))
     wait_for_event(api, 'resource claim template "large"')

@@ -11,11 +11,12 @@ use k8s_openapi::api::resource::v1::{
     DeviceRequestAllocationResult, ResourceClaim,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kijabi_client::Key;
 
 use super::capacity;
 use super::request::{Alternative, Request, spec_of};
 use crate::devices::{Availability, Device, Inventory};
-use crate::errors::ClaimError;
+use crate::errors::{AllocationError, ClaimError};
 use crate::limits;
 use crate::node::Node;
 
@@ -24,11 +25,16 @@ const CLAIM_DEVICES_MAX: usize = 32;
 
 type Pick<'a> = (&'a Alternative, &'a Device);
 
-/// The devices that one alternative could get, and how many of them it needs.
+/// A device that an alternative could get, or on which one of its selectors fails. Kubernetes
+/// evaluates selectors as it goes, so a failure counts only once the search comes to that device.
+type Candidate<'a> = (&'a Device, Option<Box<AllocationError>>);
+
+/// The candidates of one alternative, and how many of them it needs.
 struct Candidates<'a> {
     alternative: &'a Alternative,
-    devices: Vec<&'a Device>,
+    devices: Vec<Candidate<'a>>,
     count: usize,
+    has_failure: bool,
 }
 
 struct Search<'a> {
@@ -41,7 +47,7 @@ struct Search<'a> {
 }
 
 /// One result for each claim, or `None` if the node cannot satisfy them. The effort is subtracted from
-/// `budget`. An error (a failing selector, an exhausted budget) ends the pod's scheduling attempt.
+/// `budget`.
 pub(super) fn allocate(
     claims: &[Arc<ResourceClaim>],
     requests: &[Request],
@@ -50,24 +56,23 @@ pub(super) fn allocate(
     budget: &mut u64,
 ) -> Result<Option<Vec<AllocationResult>>, ClaimError> {
     let devices = inventory.on(node);
-    let mut choices = Vec::new();
-    for Request(alternatives) in requests {
-        let mut possible = Vec::new();
-        for alternative in alternatives {
-            spend(budget, devices.len() as u64)?;
-            possible.extend(candidates(alternative, &devices, inventory, budget)?);
-        }
-        if possible.is_empty() {
-            return Ok(None);
-        }
-        choices.push(possible);
+    let choices = choices(requests, &devices, inventory, budget)?;
+    check_sizes(claims, &choices)?;
+    let choices: Vec<Vec<_>> = choices
+        .into_iter()
+        .map(|all| all.into_iter().filter(Candidates::is_worth_trying).collect())
+        .collect();
+    if choices.iter().any(Vec::is_empty) && !choices.iter().flatten().any(|it| it.has_failure) {
+        return Ok(None);
     }
     let steps_left = limits::ALLOCATION_NODE_STEPS_MAX;
     let shared =
         devices.iter().filter(|it| it.1 == Availability::Shared).map(|it| it.0.id()).collect();
     let mut search = Search { claims, inventory, shared, picks: Vec::new(), steps_left };
     let is_found = search.satisfy(&choices);
-    spend(budget, steps_left - search.steps_left)?;
+    let spent = spend(budget, steps_left - search.steps_left);
+    let is_found = is_found?;
+    spent?;
     let results = claims.iter().enumerate().map(|(index, claim)| {
         let picks: Vec<_> = search.picks.iter().copied().filter(|it| it.0.claim == index).collect();
         result(claim, &picks, node)
@@ -80,30 +85,91 @@ fn spend(budget: &mut u64, cost: u64) -> Result<(), ClaimError> {
     Ok(())
 }
 
-fn candidates<'a>(
-    alternative: &'a Alternative,
+/// The candidates of each alternative, by request.
+fn choices<'a>(
+    requests: &'a [Request],
     on_node: &[(&'a Device, Availability)],
     inventory: &Inventory,
     budget: &mut u64,
-) -> Result<Option<Candidates<'a>>, ClaimError> {
-    let mut devices = Vec::new();
-    for &(device, availability) in on_node {
-        let is_usable = alternative.tolerates(device)
-            && (matches!(availability, Availability::Free | Availability::Shared)
-                || availability == Availability::InUse && alternative.is_admin());
-        if (is_usable || alternative.count().is_none())
-            && alternative.selects(device, budget)?
-            && has_capacity(inventory, device, &[alternative])
-        {
-            if !is_usable {
-                return Ok(None);
-            }
-            devices.push(device);
+) -> Result<Vec<Vec<Candidates<'a>>>, ClaimError> {
+    let mut choices = Vec::new();
+    let mut is_hopeless = false;
+    for Request(alternatives) in requests {
+        let mut all = Vec::new();
+        for alternative in alternatives {
+            // The search will not get here, but requests for all devices are checked before it.
+            let is_moot = is_hopeless && alternative.count().is_some();
+            let on_node = if is_moot { &[] } else { on_node };
+            spend(budget, on_node.len() as u64)?;
+            all.push(Candidates::of(alternative, on_node, inventory, budget)?);
+        }
+        is_hopeless |= !all.iter().any(Candidates::is_worth_trying);
+        choices.push(all);
+    }
+    Ok(choices)
+}
+
+/// Fails if a claim needs too many devices even with its smallest alternatives.
+fn check_sizes(
+    claims: &[Arc<ResourceClaim>],
+    choices: &[Vec<Candidates<'_>>],
+) -> Result<(), AllocationError> {
+    for (index, claim) in claims.iter().enumerate() {
+        let smallest = choices.iter().filter_map(|all| all.iter().min_by_key(|it| it.count));
+        let own = smallest.filter(|it| it.alternative.claim == index);
+        let count = own.map(|it| it.count).fold(0, usize::saturating_add);
+        if count > CLAIM_DEVICES_MAX {
+            let claim = Key::of(&**claim);
+            return Err(AllocationError::TooManyDevices { claim, count, max: CLAIM_DEVICES_MAX });
         }
     }
-    let count = alternative.count().unwrap_or(devices.len());
-    let is_enough = (1..=devices.len().min(CLAIM_DEVICES_MAX)).contains(&count);
-    Ok(is_enough.then_some(Candidates { alternative, devices, count }))
+    Ok(())
+}
+
+impl<'a> Candidates<'a> {
+    fn of(
+        alternative: &'a Alternative,
+        on_node: &[(&'a Device, Availability)],
+        inventory: &Inventory,
+        budget: &mut u64,
+    ) -> Result<Self, ClaimError> {
+        let wants_all = alternative.count().is_none();
+        let mut devices = Vec::new();
+        let mut selected = 0;
+        for &(device, availability) in on_node {
+            if wants_all && availability == Availability::IncompletePool {
+                let request = alternative.title();
+                let pool = format!("{}/{}", device.driver, device.pool);
+                return Err(AllocationError::IncompletePool { request, pool }.into());
+            }
+            let is_free = matches!(availability, Availability::Free | Availability::Shared)
+                || availability == Availability::InUse && alternative.is_admin();
+            if !is_free && !wants_all {
+                continue;
+            }
+            match alternative.selects(device, budget) {
+                Ok(true) if has_capacity(inventory, device, &[alternative]) => {
+                    selected += 1;
+                    if is_free && alternative.tolerates(device) {
+                        devices.push((device, None));
+                    }
+                }
+                Ok(_) => {}
+                // The selector was cut short, which is no fault of its own.
+                Err(_) if *budget == 0 => return Err(ClaimError::BudgetExhausted),
+                Err(error) if wants_all => return Err(error.into()),
+                Err(error) => devices.push((device, Some(Box::new(error)))),
+            }
+        }
+        let count = alternative.count().unwrap_or(selected);
+        let has_failure = devices.iter().any(|it| it.1.is_some());
+        Ok(Self { alternative, devices, count, has_failure })
+    }
+
+    fn is_worth_trying(&self) -> bool {
+        (1..=CLAIM_DEVICES_MAX).contains(&self.count)
+            && (self.devices.len() >= self.count || self.has_failure)
+    }
 }
 
 /// Whether the device has enough left for all these requests. Admin access consumes nothing.
@@ -123,60 +189,83 @@ fn has_capacity(inventory: &Inventory, device: &Device, requests: &[&Alternative
 }
 
 impl<'a> Search<'a> {
-    fn satisfy(&mut self, requests: &[Vec<Candidates<'a>>]) -> bool {
-        let Some((first, rest)) = requests.split_first() else { return true };
-        first.iter().any(|it| self.pick(it.alternative, &it.devices, it.count, rest))
+    fn satisfy(&mut self, requests: &[Vec<Candidates<'a>>]) -> Result<bool, AllocationError> {
+        let Some((first, rest)) = requests.split_first() else { return Ok(true) };
+        for candidates in first {
+            if self.pick(candidates, &candidates.devices, candidates.count, rest)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Picks `count` of `devices`, then satisfies the remaining requests.
     fn pick(
         &mut self,
-        alternative: &'a Alternative,
-        mut devices: &[&'a Device],
+        candidates: &Candidates<'a>,
+        mut devices: &[Candidate<'a>],
         count: usize,
         rest: &[Vec<Candidates<'a>>],
-    ) -> bool {
+    ) -> Result<bool, AllocationError> {
         if count == 0 {
             return self.satisfy(rest);
         }
-        while devices.len() >= count
+        let alternative = candidates.alternative;
+        while (devices.len() >= count || candidates.has_failure)
             && self.steps_left > 0
-            && let Some((&device, later)) = devices.split_first()
+            && let Some((&(device, ref failure), later)) = devices.split_first()
         {
+            devices = later;
             let capacities = device.spec.capacity.as_ref().filter(|_| device.is_shareable());
             let cost = (1 + self.picks.len()) * (1 + capacities.map_or(0, |it| it.len()));
             self.steps_left = self.steps_left.saturating_sub(cost as u64);
-            if self.fits((alternative, device)) {
-                self.picks.push((alternative, device));
-                if self.pick(alternative, later, count - 1, rest) {
-                    return true;
+            let pick = (alternative, device);
+            if self.is_taken(pick) {
+                continue;
+            }
+            if let Some(failure) = failure {
+                return Err((**failure).clone());
+            }
+            if !self.has_room_for(pick) {
+                continue;
+            }
+            if self.satisfies_constraints(pick) {
+                self.picks.push(pick);
+                if self.pick(candidates, later, count - 1, rest)? {
+                    return Ok(true);
                 }
                 self.picks.pop();
+            } else if alternative.count().is_none() {
+                let device = device.id().join("/");
+                return Err(AllocationError::Constraint { request: alternative.title(), device });
             }
-            devices = later;
         }
-        false
+        Ok(false)
     }
 
-    fn fits(&self, pick: Pick<'a>) -> bool {
-        let (alternative, device) = pick;
+    /// Whether an earlier pick has the device for itself.
+    fn is_taken(&self, (alternative, device): Pick<'a>) -> bool {
         let conflicts = |(other, taken): &Pick<'_>| {
             taken.id() == device.id()
                 && (other.claim == alternative.claim
                     || !other.is_admin() && !alternative.is_admin())
         };
+        !device.is_shareable() && self.picks.iter().any(conflicts)
+    }
+
+    fn has_room_for(&self, pick: Pick<'a>) -> bool {
+        let (alternative, device) = pick;
         let of_claim = self.picks.iter().filter(|it| it.0.claim == alternative.claim);
-        let spec = self.claims.get(alternative.claim).and_then(|it| spec_of(it));
-        let mut constraints = spec.into_iter().flat_map(|it| it.constraints.iter().flatten());
         self.picks.len() < limits::POD_DEVICES_MAX
             && of_claim.count() < CLAIM_DEVICES_MAX
-            && if device.is_shareable() {
-                self.has_share_for(pick)
-            } else {
-                !self.picks.iter().any(conflicts)
-            }
+            && (!device.is_shareable() || self.has_share_for(pick))
             && (alternative.is_admin() || self.has_counters_for(device))
-            && constraints.all(|constraint| self.satisfies_constraint(constraint, pick))
+    }
+
+    fn satisfies_constraints(&self, pick: Pick<'a>) -> bool {
+        let spec = self.claims.get(pick.0.claim).and_then(|it| spec_of(it));
+        let mut constraints = spec.into_iter().flat_map(|it| it.constraints.iter().flatten());
+        constraints.all(|constraint| self.satisfies_constraint(constraint, pick))
     }
 
     fn has_share_for(&self, (alternative, device): Pick<'a>) -> bool {

@@ -30,7 +30,7 @@ use self::request::Request;
 use crate::cluster::{Cluster, Slot};
 pub use crate::devices::Devices;
 use crate::devices::{Assignment, Inventory};
-use crate::errors::ClaimError;
+use crate::errors::{AllocationError, ClaimError};
 use crate::framework::{Filter, Plugin, Reason, Refusal, Score, View, normalize_to_highest};
 use crate::limits;
 use crate::node::Node;
@@ -58,6 +58,8 @@ struct PodClaims {
     budget: Cell<u64>,
     /// Once set, every node is refused.
     error: OnceCell<String>,
+    /// Why the last node was refused with [`Reason::Failed`].
+    failure: RefCell<Option<AllocationError>>,
 }
 
 /// Whether this plugin provides the resource on this node.
@@ -95,7 +97,7 @@ pub fn reserve(pod: &PodInfo, cluster: &mut Cluster, node: &str) {
         && pod.profile.filters_with("DynamicResources")
         && let Ok(claims) = PodClaims::of(pod, &cluster.devices)
         && let Some(slot) = cluster.find(node)
-        && let Some((pending, results)) = claims.allocate(pod, &cluster.devices, cluster.node(slot))
+        && let Ok((pending, results)) = claims.allocate(pod, &cluster.devices, cluster.node(slot))
     {
         let mut all = Vec::new();
         for (claim, mut allocation) in pending.claims.iter().cloned().zip(results) {
@@ -185,9 +187,9 @@ impl PodClaims {
         pod: &PodInfo,
         devices: &Devices,
         node: &Node,
-    ) -> Option<(Rc<Pending>, Vec<AllocationResult>)> {
+    ) -> Result<(Rc<Pending>, Vec<AllocationResult>), Reason> {
         if self.error.get().is_some() {
-            return None;
+            return Err(Reason::NoDevices);
         }
         let mut budget = self.budget.get();
         let outcome = self.pending_on(pod, devices, node).and_then(|it| {
@@ -196,7 +198,17 @@ impl PodClaims {
             Ok(results.map(|results| (it, results)))
         });
         self.budget.set(budget);
-        outcome.map_err(|error| self.error.set(error.to_string())).ok().flatten()
+        match outcome {
+            Ok(found) => found.ok_or(Reason::NoDevices),
+            Err(ClaimError::Allocation(failure)) => {
+                self.failure.replace(Some(failure));
+                Err(Reason::Failed)
+            }
+            Err(error) => {
+                self.error.get_or_init(|| error.to_string());
+                Err(Reason::NoDevices)
+            }
+        }
     }
 }
 
@@ -242,8 +254,10 @@ impl Filter for PodClaims {
             Reason::ClaimElsewhere
         } else if needs_claim && view.cluster.devices.older_nodes.contains(&node.name) {
             Reason::Features
-        } else if is_misled || self.allocate(view.pod, &view.cluster.devices, node).is_none() {
+        } else if is_misled {
             Reason::NoDevices
+        } else if let Err(reason) = self.allocate(view.pod, &view.cluster.devices, node) {
+            reason
         } else {
             return Ok(());
         };
@@ -252,6 +266,11 @@ impl Filter for PodClaims {
 
     fn error(&self) -> Option<&str> {
         self.error.get().map(String::as_str)
+    }
+
+    fn failure(&self) -> Option<String> {
+        let failure = self.failure.borrow();
+        failure.as_ref().map(|it| format!("running \"DynamicResources\" filter plugin: {it}"))
     }
 }
 

@@ -9,7 +9,7 @@ use kijabi_cel::DeviceSelector;
 use kijabi_client::Key;
 
 use crate::devices::{Device, Devices};
-use crate::errors::ClaimError;
+use crate::errors::{AllocationError, ClaimError};
 
 /// One entry of `spec.devices.requests`: its alternatives, the preferred one first.
 #[derive(Clone)]
@@ -20,6 +20,7 @@ pub(super) struct Request(pub(super) Vec<Alternative>);
 pub(super) struct Alternative {
     /// The index of its claim among the pod's pending ones.
     pub(super) claim: usize,
+    claim_key: Key,
     /// `request` or `request/subrequest`.
     pub(super) name: String,
     pub(super) spec: ExactDeviceRequest,
@@ -53,8 +54,9 @@ impl Request {
                 };
                 (format!("{}/{}", request.name, sub.name), spec)
             });
+            let all = listed.chain(exact);
             let all =
-                listed.chain(exact).map(|(name, it)| Alternative::new(index, name, it, devices));
+                all.map(|(name, it)| Alternative::new(index, Key::of(claim), name, it, devices));
             all.collect::<Result<_, _>>().map(Self)
         });
         compiled.collect()
@@ -64,6 +66,7 @@ impl Request {
 impl Alternative {
     fn new(
         claim: usize,
+        claim_key: Key,
         name: String,
         spec: ExactDeviceRequest,
         devices: &Devices,
@@ -78,7 +81,12 @@ impl Alternative {
             .filter_map(|it| Some(DeviceSelector::compile(&it.cel.as_ref()?.expression)))
             .collect::<Result<_, _>>()
             .map_err(|detail| ClaimError::InvalidSelector { request: name.clone(), detail })?;
-        Ok(Self { claim, name, spec, class, selectors })
+        Ok(Self { claim, claim_key, name, spec, class, selectors })
+    }
+
+    /// How errors name it.
+    pub(super) fn title(&self) -> String {
+        format!("claim {}, request {}", self.claim_key, self.name)
     }
 
     pub(super) fn is_admin(&self) -> bool {
@@ -97,14 +105,27 @@ impl Alternative {
         requests.is_empty() || requests.iter().any(|it| *it == self.name || Some(&**it) == main)
     }
 
-    pub(super) fn selects(&self, device: &Device, budget: &mut u64) -> Result<bool, ClaimError> {
-        for selector in &self.selectors {
-            let failed = |fault| ClaimError::SelectorFailed { request: self.name.clone(), fault };
-            if !selector.matches(&device.input, budget).map_err(failed)? {
+    pub(super) fn selects(
+        &self,
+        device: &Device,
+        budget: &mut u64,
+    ) -> Result<bool, AllocationError> {
+        for (index, selector) in self.selectors.iter().enumerate() {
+            let verdict = selector.matches(&device.input, budget);
+            if !verdict.map_err(|fault| self.failure(index, device, fault.to_string()))? {
                 return Ok(false);
             }
         }
         Ok(true)
+    }
+
+    fn failure(&self, index: usize, device: &Device, fault: String) -> AllocationError {
+        let of_class = self.class.spec.iter().flat_map(|it| &it.selectors).flatten().count();
+        let (owner, index) = match index.checked_sub(of_class) {
+            Some(index) => (format!("claim {}", self.claim_key), index),
+            None => (format!("class {}", self.spec.device_class_name), index),
+        };
+        AllocationError::Selector { owner, index, device: device.id().join("/"), fault }
     }
 
     pub(super) fn tolerates(&self, device: &Device) -> bool {

@@ -3,6 +3,7 @@
 use serde_json::{Value, from_value, json};
 
 use super::*;
+use crate::schedule::Next;
 use crate::testing::{World, node, pod};
 
 /// Nodes `a` and `b`, the class `any`, and on `b` one slice with the fields of `spec`.
@@ -22,7 +23,8 @@ fn world(mut spec: Value) -> World {
 /// Schedules a pod with one new claim, and returns `request=device` of each result.
 fn allocate(world: &mut World, devices: Value) -> Result<String, String> {
     let name = format!("p{}", world.cluster.devices.claims.len());
-    let claim = from_value(json!({"metadata": {"uid": name}, "spec": {"devices": devices}}));
+    let metadata = json!({"namespace": "default", "name": name, "uid": name});
+    let claim = from_value(json!({"metadata": metadata, "spec": {"devices": devices}}));
     world.cluster.devices.set_claim(Key::new("default", &name), Some(Arc::new(claim.unwrap())));
     let pod = pod(&name, json!({"resourceClaims": [{"name": "c", "resourceClaimName": name}]}));
     assert_eq!(world.place(&pod)?, "b");
@@ -84,14 +86,113 @@ fn tainted_devices_and_incomplete_pools_are_left_alone() {
 }
 
 #[test]
-fn a_hopeless_search_ends_and_a_failing_selector_is_reported() {
+fn a_hopeless_search_ends() {
     let mut world = world(on_buses((0..128).map(|at| at % 31)));
     let mut claim = exactly(json!({"count": 32}));
     claim["constraints"] = json!([{"distinctAttribute": "gpu.io/bus"}]);
     assert!(allocate(&mut world, claim).is_err());
-    let selector = json!({"cel": {"expression": "device.attributes['gpu.io'].fast"}});
-    let refused = allocate(&mut world, exactly(json!({"selectors": [selector]}))).unwrap_err();
-    assert!(refused.contains("CEL runtime error: no such key: fast"), "{refused}");
+}
+
+const FAILED: &str = "running \"DynamicResources\" filter plugin: ";
+
+/// Selectors that fail on a device without a bus.
+fn needing_a_bus() -> Value {
+    json!([{"cel": {"expression": "device.attributes['gpu.io'].bus >= 0"}}])
+}
+
+#[test]
+fn a_selector_that_fails_on_one_node_keeps_the_pod_off_all() {
+    for (start, is_of_class) in [(0, false), (1, false), (0, true), (1, true)] {
+        let mut world = world(on_buses([0]));
+        let slice = json!({"spec": {"driver": "gpu.io", "nodeName": "a", "devices": [{"name": "d"}],
+            "pool": {"name": "a", "generation": 1, "resourceSliceCount": 1}}});
+        let devices = &mut world.cluster.devices;
+        devices.set_slice(Key::new("", "a"), Some(Arc::new(from_value(slice).unwrap())));
+        let selectors =
+            if is_of_class { needing_a_bus() } else { json!([{"cel": {"expression": "true"}}]) };
+        let class = from_value(json!({"spec": {"selectors": selectors}})).unwrap();
+        devices.set_class(Key::new("", "any"), Some(Arc::new(class)));
+        world.cluster.next_start = start;
+        let claim = exactly(json!({"selectors": needing_a_bus()}));
+        let owner = if is_of_class { "class any" } else { "claim default/p0" };
+        assert_eq!(
+            allocate(&mut world, claim).unwrap_err(),
+            format!(
+                "{FAILED}{owner}: selector #0 on device gpu.io/a/d: \
+                 CEL runtime error: no such key: bus"
+            )
+        );
+
+        let fields = json!({"resourceClaims": [{"name": "c", "resourceClaimName": "p0"}]});
+        let user = pod("nominated", fields);
+        world.cluster.promise(user.clone(), "a");
+        assert!(matches!(world.decide(&user).unwrap_err().next, Next::Retry));
+        assert_eq!(world.cluster.promised(&user.uid), None);
+        // Another filter now refuses that node first.
+        world.cordon("a");
+        assert_eq!(world.place(&user).unwrap(), "b");
+    }
+}
+
+#[test]
+fn a_selector_fails_only_on_a_device_that_the_search_comes_to() {
+    let good = json!({"name": "good", "attributes": {"bus": {"int": 0}}});
+    let bad = json!({"name": "bad"});
+    let tainted = json!({"name": "bad", "taints": [{"key": "k", "effect": "NoSchedule"}]});
+    let picky =
+        |count| json!({"deviceClassName": "any", "count": count, "selectors": needing_a_bus()});
+    let plain = |count| json!({"deviceClassName": "any", "count": count});
+    let all =
+        json!({"deviceClassName": "any", "allocationMode": "All", "selectors": needing_a_bus()});
+    let both = |r: Value, s: Value| json!({"requests": [{"name": "r", "exactly": r}, {"name": "s", "exactly": s}]});
+    let either = |mut l: Value, mut s: Value| {
+        l["name"] = "l".into();
+        s["name"] = "s".into();
+        json!({"requests": [{"name": "r", "firstAvailable": [l, s]}]})
+    };
+    let failed = "gpu.io/b/bad: CEL runtime error";
+    for (devices, claim, wanted) in [
+        ([&good, &bad], exactly(picky(1)), "r=good"),
+        ([&bad, &good], exactly(picky(1)), failed),
+        ([&tainted, &good], exactly(picky(1)), failed),
+        ([&good, &bad], exactly(picky(3)), failed),
+        ([&good, &bad], exactly(all.clone()), failed),
+        ([&bad, &good], either(plain(1), picky(1)), "r/l=bad"),
+        ([&bad, &good], either(plain(3), picky(1)), failed),
+        ([&bad, &good], both(plain(1), picky(1)), "r=bad s=good"),
+        ([&bad, &good], both(plain(3), picky(1)), "2 cannot allocate all claims"),
+        ([&bad, &good], both(picky(1), plain(3)), failed),
+        ([&bad, &good], both(plain(3), all), failed),
+    ] {
+        let outcome = allocate(&mut world(json!({"devices": devices})), claim.clone());
+        let (Ok(text) | Err(text)) = outcome;
+        assert!(text.contains(wanted), "{claim} of {devices:?}: {text}");
+    }
+}
+
+#[test]
+fn a_claim_that_makes_no_sense_on_a_node_is_an_error() {
+    let all = exactly(json!({"allocationMode": "All"}));
+    let mut constrained = all.clone();
+    constrained["constraints"] = json!([{"matchAttribute": "gpu.io/bus"}]);
+    let mut incomplete = on_buses([0]);
+    incomplete["pool"] = json!({"name": "b", "generation": 1, "resourceSliceCount": 2});
+    for (slice, claim, wanted) in [
+        (
+            incomplete,
+            all.clone(),
+            ", request r: asks for all devices, but resource pool gpu.io/b is currently being updated",
+        ),
+        (
+            on_buses([0, 1]),
+            constrained,
+            ", request r: cannot add device gpu.io/b/d1 because a claim constraint would not be satisfied",
+        ),
+        (on_buses(0..33), all, ": number of requested devices 33 exceeds the claim limit of 32"),
+    ] {
+        let refused = allocate(&mut world(slice), claim).unwrap_err();
+        assert_eq!(refused, format!("{FAILED}claim default/p0{wanted}"));
+    }
 }
 
 #[test]
