@@ -24,8 +24,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// Runs the program. It is public only for `bin/kijabi.rs`, and is no stable interface.
-#[doc(hidden)]
+/// Runs the program.
 pub fn main(commit: &'static str) -> ExitCode {
     process::COMMIT.get_or_init(|| commit);
     kijabi_store::runtime::prepare_process();
@@ -45,7 +44,7 @@ pub fn main(commit: &'static str) -> ExitCode {
         {
             Some(parsed) => parsed.and_then(commands::run),
             None => {
-                let version = kijabi_apiserver::version::GIT_VERSION;
+                let version = kijabi_apiserver::base::version::GIT_VERSION;
                 return kijabi_store::output::print(&format!("Kubernetes {version}"));
             }
         },

@@ -4,28 +4,19 @@
 //! The directories are layers, and each uses only those after it: `serve`, `endpoints`,
 //! `controllers`, `config`, `history`, `security`, `backend`, `base`.
 
-mod backend;
-mod base;
-mod compat;
-pub mod config;
+pub mod backend;
+pub mod base;
+mod config;
 mod controllers;
 #[cfg(test)]
 mod e2e;
-mod endpoints;
+pub mod endpoints;
 pub mod history;
-mod security;
-mod serve;
+pub mod security;
+pub mod serve;
 #[cfg(test)]
 mod testing;
 
-pub use backend::{cache, metrics, objects, registry, storage};
-pub use base::{body, configuration, exchange, limits, loopback, request, status, user, version};
-pub use config::{ClusterDefaults, Config, Ipv4Cidr, ServiceRanges};
-pub use controllers::{allocate, bootstrap, definitions};
-pub use endpoints::{
-    aggregation, connect, discovery, handler, health, issuer, logs, negotiate, nodes, openapi,
-    router, usage, zpages,
-};
-pub use security::{admission, audit, authn, authz, impersonation};
-pub use serve::apiserver::{ApiServer, StartError};
-pub use serve::{apiserver, certificates, filters, flowcontrol, server, tls};
+pub use config::{ClusterDefaults, Config, PairFiles, ServiceRanges, TlsConfig};
+pub use serve::apiserver::ApiServer;
+pub use serve::start_error::StartError;

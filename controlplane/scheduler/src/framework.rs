@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::pod::PodInfo;
 
 /// The highest normalized score.
-pub const SCORE_MAX: i64 = 100;
+pub(crate) const SCORE_MAX: i64 = 100;
 
 /// The filter plugins, by their Kubernetes names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,21 +49,21 @@ pub enum Plugin {
 
 /// A set of plugins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PluginSet(u16);
+pub(crate) struct PluginSet(u16);
 
 impl PluginSet {
     /// Adds a plugin.
-    pub fn insert(&mut self, plugin: Plugin) {
+    pub(crate) fn insert(&mut self, plugin: Plugin) {
         self.0 |= 1 << plugin as u16;
     }
 
     /// Whether the set contains `plugin`.
-    pub fn contains(self, plugin: Plugin) -> bool {
+    pub(crate) fn contains(self, plugin: Plugin) -> bool {
         self.0 & (1 << plugin as u16) != 0
     }
 
     /// Whether it is empty.
-    pub fn is_empty(self) -> bool {
+    pub(crate) fn is_empty(self) -> bool {
         self.0 == 0
     }
 }
@@ -85,7 +85,7 @@ pub struct Shortage {
 
 impl Shortage {
     /// Whether any resource is insufficient.
-    pub fn is_any(self) -> bool {
+    pub(crate) fn is_any(self) -> bool {
         self != Self::default()
     }
 
@@ -151,6 +151,8 @@ pub enum Reason {
     NoDevices,
     /// The node does not declare a feature that the pod needs.
     Features,
+    /// The filter has failed, which ends the attempt. [`Filter::failure`] says why.
+    Failed,
 }
 
 /// A filter's rejection of a node.
@@ -166,30 +168,30 @@ pub struct Refusal {
 
 impl Refusal {
     /// `Unschedulable`: preemption could help.
-    pub fn resolvable(plugin: Plugin, reason: Reason) -> Self {
+    pub(crate) fn resolvable(plugin: Plugin, reason: Reason) -> Self {
         Self { plugin, reason, resolvable: true }
     }
 
     /// `UnschedulableAndUnresolvable`: preemption cannot help.
-    pub fn unresolvable(plugin: Plugin, reason: Reason) -> Self {
+    pub(crate) fn unresolvable(plugin: Plugin, reason: Reason) -> Self {
         Self { plugin, reason, resolvable: false }
     }
 }
 
 /// The input of plugins.
 #[derive(Clone, Copy, Debug)]
-pub struct View<'a> {
+pub(crate) struct View<'a> {
     /// The pod to place.
-    pub pod: &'a PodInfo,
+    pub(crate) pod: &'a PodInfo,
     /// All nodes.
-    pub cluster: &'a Cluster,
+    pub(crate) cluster: &'a Cluster,
     /// A simulated node that overrides the one at its slot.
-    pub imagined: Option<(Slot, &'a Node)>,
+    pub(crate) imagined: Option<(Slot, &'a Node)>,
 }
 
 impl<'a> View<'a> {
     /// The node at `slot`.
-    pub fn node(&self, slot: Slot) -> &'a Node {
+    pub(crate) fn node(&self, slot: Slot) -> &'a Node {
         match self.imagined {
             Some((at, node)) if at == slot => node,
             _ => self.cluster.node(slot),
@@ -198,7 +200,7 @@ impl<'a> View<'a> {
 }
 
 /// A filter prepared for one pod.
-pub trait Filter {
+pub(crate) trait Filter {
     /// Checks whether the pod fits on the node at `slot`.
     fn filter(&self, view: View<'_>, slot: Slot) -> Result<(), Refusal>;
 
@@ -216,10 +218,15 @@ pub trait Filter {
     fn error(&self) -> Option<&str> {
         None
     }
+
+    /// The error behind its last refusal with [`Reason::Failed`].
+    fn failure(&self) -> Option<String> {
+        None
+    }
 }
 
 /// A score prepared for one pod and the nodes that passed the filters.
-pub trait Score {
+pub(crate) trait Score {
     /// The raw score of the node at `slot`, before [`Self::normalize`].
     fn score(&self, view: View<'_>, slot: Slot) -> i64;
 
@@ -228,13 +235,13 @@ pub trait Score {
 }
 
 /// Prepares a filter for a pod; `None` skips the plugin.
-pub type PrepareFilter = fn(&PodInfo, &mut Cluster) -> Option<Box<dyn Filter>>;
+pub(crate) type PrepareFilter = fn(&PodInfo, &mut Cluster) -> Option<Box<dyn Filter>>;
 
 /// Prepares a score for a pod and its feasible nodes; `None` skips the plugin.
-pub type PrepareScore = fn(&PodInfo, &mut Cluster, &[Slot]) -> Option<Box<dyn Score>>;
+pub(crate) type PrepareScore = fn(&PodInfo, &mut Cluster, &[Slot]) -> Option<Box<dyn Score>>;
 
 /// Scales scores to 0..=100 in proportion to the highest; `reverse` makes the lowest the best.
-pub fn normalize_to_highest(scores: &mut [i64], reverse: bool) {
+pub(crate) fn normalize_to_highest(scores: &mut [i64], reverse: bool) {
     let highest = scores.iter().copied().max().unwrap_or(0);
     for score in scores {
         let share = if highest == 0 { 0 } else { *score * SCORE_MAX / highest };
@@ -247,6 +254,7 @@ impl fmt::Display for Reason {
         f.write_str(match self {
             Self::Unschedulable => "node(s) were unschedulable",
             Self::Features => "node(s) didn't match Pod's required features",
+            Self::Failed => "node(s) made a filter fail",
             Self::NodeName => "node(s) didn't match the requested node name",
             Self::Taint => "node(s) had untolerated taint(s)",
             Self::Affinity => "node(s) didn't match Pod's node affinity/selector",
@@ -283,7 +291,7 @@ impl fmt::Display for Reason {
 }
 
 /// The messages for a reason. Each insufficient resource has its own.
-pub fn texts_of(reason: Reason, pod: &PodInfo) -> Vec<String> {
+pub(crate) fn texts_of(reason: Reason, pod: &PodInfo) -> Vec<String> {
     let Reason::Short(shortage) = reason else { return vec![reason.to_string()] };
     let pods = shortage.pods.then(|| "Too many pods".to_owned());
     pods.into_iter()

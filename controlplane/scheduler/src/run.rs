@@ -18,6 +18,7 @@ use kube::api::ObjectMeta;
 use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::advice::Advice;
 use crate::errors::{BindError, ExtenderError};
 use crate::extender::{self, Extender};
 use crate::pod::{DISRUPTION_TARGET, PREEMPTION_BY_SCHEDULER, PodInfo};
@@ -25,7 +26,7 @@ use crate::pod_api::PodApi;
 use crate::preemption::Preemption;
 use crate::queue::{Attempt, Event};
 use crate::resource_claims::deallocate_unused;
-use crate::schedule::{self, Advice, Next, Unschedulable};
+use crate::schedule::{self, Next, Unschedulable};
 use crate::state::Shared;
 use crate::watched_pod::WatchedPod;
 use crate::{Options, limits, metrics, prebind, watch};
@@ -117,8 +118,12 @@ async fn scheduling_loop(term: &Arc<Term>) {
             }
             Err(refused) => {
                 drop(permit);
-                metrics::attempted(&pod.profile.name, "unschedulable", attempt);
-                deallocate_unused(&term.client, &term.shared, &pod).await;
+                if matches!(refused.next, Next::Retry) {
+                    metrics::attempted(&pod.profile.name, "error", attempt);
+                } else {
+                    metrics::attempted(&pod.profile.name, "unschedulable", attempt);
+                    deallocate_unused(&term.client, &term.shared, &pod).await;
+                }
                 let permit = acquire(&term.status_writes).await;
                 let (term, cut) = (term.clone(), term.cut.clone());
                 tasks::spawn_isolated("refuse", cut, async move {
@@ -174,8 +179,10 @@ fn decide(
         // The resources reserved by its nomination are free again.
         state.queue.notice(Event::PodRemoved, clock::now());
     }
-    if let Err(refused) = &decision {
-        state.queue.refused(&pod.uid, refused.plugins, clock::now());
+    match &decision {
+        Ok(_) => {}
+        Err(Unschedulable { next: Next::Retry, .. }) => state.queue.failed(&pod.uid, clock::now()),
+        Err(refused) => state.queue.refused(&pod.uid, refused.plugins, clock::now()),
     }
     Some(decision)
 }
@@ -365,12 +372,13 @@ impl Term {
         tracing::debug!(pod = %pod.key, message = refused.message, "no node for the pod");
         self.note(pod, &*object, FAILED, refused.message.clone());
         let present = nominated_node(&object);
-        let nominated = match &refused.next {
-            Next::Wait => present,
-            Next::WaitAnywhere => None,
-            Next::Preempt(plan) => Some(plan.node.as_str()),
+        let (reason, nominated) = match &refused.next {
+            Next::Wait => ("Unschedulable", present),
+            Next::WaitAnywhere => ("Unschedulable", None),
+            Next::Retry => ("SchedulerError", None),
+            Next::Preempt(plan) => ("Unschedulable", Some(plan.node.as_str())),
         };
-        self.write_condition(&object, "Unschedulable", &refused.message, nominated).await;
+        self.write_condition(&object, reason, &refused.message, nominated).await;
         if let Next::Preempt(plan) = &refused.next
             && let Ok(_preempts) = self.preemptions.acquire().await
         {

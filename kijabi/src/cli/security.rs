@@ -5,11 +5,12 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser};
 use kijabi_apiserver::Config;
-use kijabi_apiserver::admission::AdmissionConfig;
-use kijabi_apiserver::audit::AuditConfig;
-use kijabi_apiserver::authn::front_proxy::RequestHeaders;
-use kijabi_apiserver::authn::{AuthenticationConfig, Oidc};
-use kijabi_apiserver::storage::{StoreOverride, StoreTls};
+use kijabi_apiserver::backend::storage::StoreOverride;
+use kijabi_apiserver::security::admission::AdmissionConfig;
+use kijabi_apiserver::security::audit::AuditConfig;
+use kijabi_apiserver::security::authn::front_proxy::RequestHeaders;
+use kijabi_apiserver::security::authn::{AuthenticationConfig, Oidc};
+use kijabi_store_client::TlsFiles;
 
 /// How an API server knows users, and what it keeps of them.
 #[derive(Args, Debug)]
@@ -224,7 +225,7 @@ impl SecurityFlags {
             },
             history: self.history.apply(&config.history),
             etcd_overrides: self.etcd_servers_overrides.clone(),
-            etcd_tls: StoreTls {
+            etcd_tls: TlsFiles {
                 ca_file: self.etcd_cafile.clone(),
                 identity_files: self.etcd_certfile.clone().zip(self.etcd_keyfile.clone()),
                 skips_verification: false,

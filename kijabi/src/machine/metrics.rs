@@ -76,7 +76,7 @@ pub(crate) async fn follow_allocator() {
     loop {
         ticks.tick().await;
         for gauge in LIVE_BYTES.iter() {
-            gauge.with_label_values(NONE).set(kijabi_store::runtime::live_bytes() as i64);
+            gauge.with_label_values(NONE).set(kijabi_allocator::live_bytes() as i64);
         }
     }
 }

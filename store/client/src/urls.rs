@@ -37,7 +37,8 @@ pub(crate) async fn is_direct(endpoint: &str, advertised: &str) -> bool {
     resolve(endpoint).await.iter().any(is_own)
 }
 
-async fn is_local(url: &str) -> bool {
+/// Whether `url` means this machine.
+pub async fn is_local(url: &str) -> bool {
     url.starts_with("unix") || resolve(url).await.iter().any(|it| it.ip().is_loopback())
 }
 

@@ -41,7 +41,7 @@ struct Shared {
 
 /// Whether auth rejected one of the proxy's own reads, which are unauthenticated.
 pub(crate) fn is_auth_error(status: &Status) -> bool {
-    let user_empty = kijabi_server::status::EtcdError::UserEmpty.text();
+    let user_empty = kijabi_proto::EtcdError::UserEmpty.text();
     status.code() == Code::PermissionDenied || status.message() == user_empty
 }
 
@@ -207,7 +207,7 @@ impl KvService {
             }
             CacheLookup::Compacted => {
                 metrics.cache_hits.inc();
-                Err(kijabi_server::status::EtcdError::Compacted.into())
+                Err(kijabi_proto::EtcdError::Compacted.into())
             }
             _ => {
                 metrics.cache_misses.inc();
@@ -219,7 +219,7 @@ impl KvService {
     /// Rejects an empty key, which the namespace prefix would otherwise make valid.
     fn check_key(&self, key: &[u8]) -> Result<(), Status> {
         if key.is_empty() && !self.0.namespace.is_empty() {
-            return Err(kijabi_server::status::EtcdError::EmptyKey.into());
+            return Err(kijabi_proto::EtcdError::EmptyKey.into());
         }
         Ok(())
     }

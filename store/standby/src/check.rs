@@ -8,6 +8,7 @@ use kijabi_server::Config;
 use kijabi_store_client::{self as source, Client, Connection, resolve};
 
 use crate::error::Error;
+use crate::listeners;
 
 const OLDEST: Version = Version { major: 3, minor: 4 };
 
@@ -24,12 +25,15 @@ pub(crate) async fn before_start(source: &Client, config: &Config) -> Result<(),
             ));
         }
     }
+    if listeners::is_guarded(source) {
+        listeners::check_clients(config)?;
+    }
     // A client of its own, or following would begin with the endpoint after the one that passes.
-    let checked = source.at(urls).choose(|link| check_member(link, config)).await;
+    let checked = source.at(urls).choose(|link| check_member(source, link, config)).await;
     checked.map_err(|failures| failures.to_string())
 }
 
-async fn check_member(link: Connection, config: &Config) -> Result<(), Error> {
+async fn check_member(source: &Client, link: Connection, config: &Config) -> Result<(), Error> {
     let url = &link.url;
     let status = link.status().await?;
     version(url, &status)?;
@@ -37,6 +41,9 @@ async fn check_member(link: Connection, config: &Config) -> Result<(), Error> {
         return Err(source::Error::NotPrimary(url.to_owned()).into());
     }
     link.check_rights().await?;
+    if listeners::is_guarded(source) || link.open_revision().await?.is_none() {
+        listeners::check_peers(config, &link.members().await?).map_err(Error::Blocked)?;
+    }
     quota(config, status.db_size_in_use.unsigned_abs())
 }
 
@@ -66,7 +73,7 @@ pub(crate) fn quota(config: &Config, bytes: u64) -> Result<(), Error> {
 
 /// Whether `url` is one of this member's client URLs, under any name. One that reaches it through
 /// a balancer shows later, when it answers as a standby.
-async fn is_own(url: &str, config: &Config) -> bool {
+pub(crate) async fn is_own(url: &str, config: &Config) -> bool {
     let remote = resolve(url).await;
     for own in config.listen_client_urls.iter().chain(&config.listen_client_http_urls) {
         let matches = |own: &SocketAddr| {

@@ -1,7 +1,11 @@
 //! Why following or a step of a promotion failed, by what has to happen next.
 
-use kijabi_server::standby::ReplicaError;
+use kijabi_server::standby::{Demands, ReplicaError};
 use kijabi_store_client::{self as source, Failures};
+
+/// How rustls reports a server that wants a client certificate, by its version of TLS and of Go.
+const CERTIFICATE_ALERTS: [&str; 3] =
+    ["alert: CertificateRequired", "alert: BadCertificate", "alert: HandshakeFailure"];
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -9,6 +13,9 @@ pub(crate) enum Error {
     Source(source::Error),
     #[error(transparent)]
     Replica(#[from] ReplicaError),
+    /// Every member of the source was passed over.
+    #[error("{0}")]
+    NoMember(Failures<Error>),
     /// It may pass by itself.
     #[error("{0}")]
     Transient(String),
@@ -21,11 +28,32 @@ pub(crate) enum Error {
 }
 
 impl Error {
+    /// What the source has refused the standby itself for.
+    pub(crate) fn demands(&self) -> Demands {
+        let is_alert = |text: &str| CERTIFICATE_ALERTS.iter().any(|it| text.contains(it));
+        match self {
+            Self::Source(source::Error::Failed { reason, .. }) => {
+                Demands { certificate: is_alert(reason), login: false }
+            }
+            Self::Source(source::Error::Denied { .. }) => {
+                Demands { certificate: false, login: true }
+            }
+            Self::NoMember(Failures(all)) => Demands {
+                certificate: all.iter().any(|it| it.demands().certificate),
+                login: all.iter().any(|it| it.demands().login),
+            },
+            _ => Demands::default(),
+        }
+    }
+
     pub(crate) fn needs_operator(&self) -> bool {
-        matches!(
-            self,
-            Self::Blocked(_) | Self::Diverged(_) | Self::Source(source::Error::Denied { .. })
-        )
+        match self {
+            Self::Blocked(_) | Self::Diverged(_) | Self::Source(source::Error::Denied { .. }) => {
+                true
+            }
+            Self::NoMember(Failures(all)) => all.iter().any(Self::needs_operator),
+            _ => false,
+        }
     }
 }
 
@@ -40,8 +68,6 @@ impl From<source::Error> for Error {
 
 impl From<Failures<Self>> for Error {
     fn from(failures: Failures<Self>) -> Self {
-        let text = failures.to_string();
-        let needs_operator = failures.0.iter().any(Self::needs_operator);
-        if needs_operator { Self::Blocked(text) } else { Self::Transient(text) }
+        Self::NoMember(failures)
     }
 }

@@ -4,9 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::sources;
 
-/// The dependencies that are still part of a cycle. The list may only shrink.
-const KNOWN_CYCLES: &str = include_str!("cycles.txt");
-
 /// The API server's layers. Each uses only those after it.
 const API_SERVER_LAYERS: [&str; 9] = [
     "lib",
@@ -44,12 +41,10 @@ fn first_name(path: &str) -> &str {
     path.trim_start().split(is_separator).next().unwrap_or_default()
 }
 
-/// A file without its comments, its test module and the re-exports that keep released paths.
+/// A file without its comments and its test module.
 fn product_code(text: &str) -> String {
     let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
-    let is_exempt =
-        |line: &str| line.starts_with("//") || line.starts_with("pub use crate::compat::");
-    lines.filter(|line| !is_exempt(line.trim_start())).collect::<Vec<_>>().join("\n")
+    lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
 }
 
 /// The first segment of a path, or of each path in a `{…}` group.
@@ -133,17 +128,8 @@ fn cyclic_edges(sources: &[(String, String)]) -> BTreeSet<String> {
 
 #[test]
 fn modules_form_no_cycle() {
-    let found = cyclic_edges(&sources());
-    let known = KNOWN_CYCLES.lines().filter(|line| !line.starts_with('#'));
-    let known: BTreeSet<_> = known.map(str::to_owned).collect();
-    let added = found.difference(&known).map(|line| format!("+{line}"));
-    let removed = known.difference(&found).map(|line| format!("-{line}"));
-    let diff = added.chain(removed).collect::<Vec<_>>().join("\n");
-    assert!(
-        diff.is_empty(),
-        "the cycles differ from tests/tests/tidy/cycles.txt. Remove the lines with -. Those with + \
-         are new: break their cycle, or add them if a listed dependency has only moved.\n{diff}"
-    );
+    let found: Vec<_> = cyclic_edges(&sources()).into_iter().collect();
+    assert!(found.is_empty(), "these dependencies are part of a cycle:\n{}", found.join("\n"));
 }
 
 #[test]
@@ -153,7 +139,7 @@ fn the_api_server_keeps_the_order_of_its_layers() {
         found.unwrap_or_else(|| panic!("add {module} to API_SERVER_LAYERS"))
     };
     let mut upward = edges(&crates(&sources())["controlplane/apiserver"]);
-    upward.retain(|(user, _)| !matches!(user.as_str(), "compat" | "e2e" | "testing"));
+    upward.retain(|(user, _)| !matches!(user.as_str(), "e2e" | "testing"));
     upward.retain(|(user, used)| layer(used) < layer(user));
     assert!(upward.is_empty(), "these modules use one of a higher layer: {upward:?}");
 }
@@ -203,15 +189,6 @@ fn cycles_are_found_through_every_form_of_path() {
         let found = cyclic_edges(&files.map(|(path, text)| (format!("x/src/{path}"), text.into())));
         let expected = if is_cycle { vec!["x: a -> b", "x: b -> a"] } else { vec![] };
         assert_eq!(Vec::from_iter(found), expected, "{file}: {text}");
-    }
-}
-
-#[test]
-fn compat_modules_are_only_re_exported() {
-    for (name, text) in sources().iter().filter(|(name, _)| name.contains("/src/")) {
-        let code = product_code(text);
-        let uses = code.contains("crate::compat") || code.contains("super::compat");
-        assert!(!uses, "{name} uses an item that is kept only for released callers");
     }
 }
 

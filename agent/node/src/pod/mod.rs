@@ -2,7 +2,7 @@
 //! does, and [`status`] what it reports.
 //!
 //! Pods are identified by UID, so a deleted pod and its replacement of the same name may both have
-//! a worker.
+//! a worker. `succession` keeps their containers from running side by side.
 
 mod admit;
 mod attempts;
@@ -37,6 +37,7 @@ pub mod status;
 mod status_writer;
 mod steps;
 mod stop;
+mod succession;
 mod update;
 mod worker;
 
@@ -54,7 +55,6 @@ pub(crate) use self::dispatch::run_gated;
 pub use self::resize::Actuated;
 use crate::api::ObjectSource;
 use crate::downward::DownwardContext;
-pub use crate::ephemeral;
 use crate::events::Recorder;
 use crate::kill_requests::Orders;
 use crate::node::host::Host;
@@ -204,7 +204,7 @@ impl Shared {
     }
 
     pub(crate) fn addresses(&self) -> Dual<IpAddr> {
-        Dual::new(self.node.ip, self.host.add_ons.second_node_ip)
+        Dual::new(self.node.ip, self.host.second_node_ip)
     }
 }
 

@@ -27,6 +27,7 @@ use k8s_openapi::api::authentication::v1::UserInfo;
 use k8s_openapi::api::core::v1::Pod;
 use kijabi_common::tasks::Shutdown;
 use kijabi_net::conversation::Heard;
+use kijabi_net::head;
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
@@ -38,11 +39,10 @@ pub use self::admin::AdminHandler;
 use self::auth::Auth;
 pub(crate) use self::rotation::rotate_logs;
 use self::slots::{Connection, Slots};
+use crate::ephemeral::ephemeral_containers;
 use crate::limits::{HANDSHAKE_MAX, HEADER_MAX};
-pub use crate::log_file as logs;
-use crate::log_file::LogOptions;
+use crate::log_file::{self, LogOptions};
 use crate::pod::Shared;
-use crate::pod::ephemeral::ephemeral_containers;
 use crate::pod_spec::{app_containers, init_containers};
 use crate::runtime::{Container, Observed, RunState};
 use crate::{Error, ServerConfig, components, time};
@@ -134,10 +134,11 @@ where
     A: Future<Output = Response<Body>> + Send + 'static,
 {
     let heard = Heard::new();
-    let service = hyper::service::service_fn(|request| {
+    let service = hyper::service::service_fn(|request: Request<Incoming>| {
         heard.mark();
+        let method = request.method().clone();
         let answered = answer(request);
-        async move { Ok::<_, Infallible>(answered.await) }
+        async move { Ok::<_, Infallible>(head::response_to(&method, answered.await)) }
     });
     let mut builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_MAX);
@@ -204,6 +205,7 @@ async fn answer(
     match (request.method(), parts) {
         (&Method::GET, ["healthz"]) => text(StatusCode::OK, "ok"),
         (&Method::GET, ["pods"]) => introspection::pods(shared),
+        (&Method::GET, ["runningpods"]) => introspection::running_pods(shared).await,
         (&Method::GET, ["configz"]) => introspection::configuration(shared),
         (&Method::GET, ["metrics"]) => introspection::metrics(shared).await,
         (&Method::GET, ["metrics", "slis"]) => introspection::slis(),
@@ -221,9 +223,10 @@ async fn answer(
         (&Method::GET, ["stats", "summary"] | ["metrics", "resource" | "cadvisor"]) => {
             resource_usage::answer(shared, &path, request.uri().query().unwrap_or_default()).await
         }
-        (method, ["healthz" | "pods" | "containerLogs" | "stats" | "metrics", ..])
-            if method != Method::GET =>
-        {
+        (
+            method,
+            ["healthz" | "pods" | "runningpods" | "containerLogs" | "stats" | "metrics", ..],
+        ) if method != Method::GET => {
             text(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed")
         }
         _ => text(StatusCode::NOT_FOUND, "404 page not found"),
@@ -375,7 +378,7 @@ fn stream_log<E: Future<Output = bool> + Send>(
 ) -> Response<Body> {
     let (sender, pieces) = mpsc::channel(LOG_CHUNKS_MAX);
     kijabi_common::tasks::spawn("log-reader", async move {
-        if let Err(error) = logs::read(path.clone(), options, sender, ended).await {
+        if let Err(error) = log_file::read(path.clone(), options, sender, ended).await {
             tracing::debug!(path = %path.display(), %error, "a log could not be read");
         }
     });

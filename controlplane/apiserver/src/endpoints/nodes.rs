@@ -55,7 +55,7 @@ pub(crate) struct NodeError {
 
 /// A client of the kubelets.
 #[derive(Clone)]
-pub struct Nodes {
+pub(crate) struct Nodes {
     objects: Arc<dyn Objects>,
     connector: TlsConnector,
     allow_loopback: bool,
@@ -69,7 +69,7 @@ impl std::fmt::Debug for Nodes {
 
 impl Nodes {
     /// A client of the kubelets of the Nodes in `objects`.
-    pub(crate) fn with_trust(
+    pub(crate) fn new(
         objects: Arc<dyn Objects>,
         trust: &Trust,
         allow_loopback: bool,

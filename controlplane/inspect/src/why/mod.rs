@@ -42,25 +42,21 @@ pub(crate) use self::pod::{requires, workload_of};
 pub(crate) use self::signals::config::reads_once;
 use self::status::{WORKLOADS, all_of, any, is_recent, reported, warnings, written};
 pub(crate) use self::survey::{Finding, Survey};
-use crate::cli::Subject;
+use crate::cli::Why;
 use crate::desired::begins_deletion;
 use crate::history_api::{Changes, Filter};
 use crate::objects::{self, Health};
 use crate::resources::{Catalog, Target};
 use crate::session::Session;
-use crate::suggested::{self, UNDO};
 use crate::terminal::{self, Screen, Tone};
-use crate::{limits, times};
+use crate::{limits, suggested, times};
 
-pub(crate) async fn run(args: Subject) -> anyhow::Result<()> {
-    if !args.display.is_json() {
-        suggested::use_connection(&args.connection);
-    }
+pub(crate) async fn run(args: Why) -> anyhow::Result<()> {
     let session = Session::open(&args.connection).await?;
     let catalog = Catalog::discover(&session).await?;
     let (label, namespace, diagnosis, causes) = if args.words.is_empty() {
-        let namespace = if args.scope.all_namespaces { "" } else { session.namespace.as_str() };
-        let label = if args.scope.all_namespaces {
+        let namespace = if args.all_namespaces { "" } else { session.namespace.as_str() };
+        let label = if args.all_namespaces {
             "the cluster".into()
         } else {
             format!("namespace/{namespace}")
@@ -158,9 +154,9 @@ async fn deleted(session: &Session, target: &Target) -> anyhow::Result<Diagnosis
     let summary = format!("was deleted{} at {}", change.by(), times::show(change.time));
     let hint = match change.before.as_ref().map(objects::controller) {
         Some(Some(owner)) => format!("it belonged to {}", objects::referred(owner)),
-        Some(None) => format!("to bring it back: {UNDO} {}", target.arguments()),
+        Some(None) => format!("to bring it back: {}", suggested::undo(target.arguments())),
         None if target.is("secrets") => {
-            format!("while it is in the trash: {UNDO} {}", target.arguments())
+            format!("while it is in the trash: {}", suggested::undo(target.arguments()))
         }
         None => "the history does not have its content".to_owned(),
     };

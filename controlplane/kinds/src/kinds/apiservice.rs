@@ -9,13 +9,13 @@ use serde_json::{Value, json};
 
 use super::look::{EditFields, Look};
 use super::{check, show};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const STATUSES: &[&str] = &["True", "False", "Unknown"];
 
 /// The strategy for APIServices.
 #[derive(Debug)]
-pub struct ApiService;
+pub(crate) struct ApiService;
 
 impl Strategy for ApiService {
     fn default(&self, object: &mut Value) {

@@ -5,11 +5,11 @@ use serde_json::Value;
 
 use super::check;
 use super::look::Look;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for Bindings.
 #[derive(Debug)]
-pub struct Binding;
+pub(crate) struct Binding;
 
 impl Strategy for Binding {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::look::Look;
 use super::show;
 use super::table::{NAME, text};
-use crate::kind::{Column, Strategy};
+use crate::strategy::{Column, Strategy};
 
 pub(crate) const COLUMNS: &[Column] = &[
     NAME,
@@ -17,7 +17,7 @@ pub(crate) const COLUMNS: &[Column] = &[
 
 /// The strategy for v1 ComponentStatus.
 #[derive(Debug)]
-pub struct ComponentStatus;
+pub(crate) struct ComponentStatus;
 
 impl Strategy for ComponentStatus {
     fn row(&self, object: &Value, _now: Timestamp) -> Vec<Value> {

@@ -8,11 +8,11 @@ use serde_json::Value;
 use super::check;
 use super::look::Look;
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for ControllerRevisions.
 #[derive(Debug)]
-pub struct ControllerRevision;
+pub(crate) struct ControllerRevision;
 
 impl Strategy for ControllerRevision {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

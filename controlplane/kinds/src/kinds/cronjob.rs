@@ -8,18 +8,19 @@ use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
+use super::equality::bump_generation_for;
 use super::job;
-use super::look::{EditFields, Look, bump_generation_for};
+use super::look::{EditFields, Look};
 use super::pod::{defaults, warning};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// Longest name: the jobs' names add eleven characters to it.
 const NAME_MAX: usize = 52;
 
 /// The strategy for CronJobs.
 #[derive(Debug)]
-pub struct CronJob;
+pub(crate) struct CronJob;
 
 impl Strategy for CronJob {
     fn default(&self, object: &mut Value) {

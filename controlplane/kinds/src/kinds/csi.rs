@@ -5,11 +5,12 @@ use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
-use super::look::{EditFields, Look, Repeats, bump_generation_for, same};
+use super::equality::bump_generation_for;
+use super::look::{EditFields, Look, Repeats, same};
 use super::pod::resources::amount;
 use super::pod::volume_check::driver_name;
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const NODE_ID_MAX: usize = 256;
 const SECONDS_MIN: i64 = 600;
@@ -17,7 +18,7 @@ const SECONDS_MAX: i64 = 1 << 32;
 
 /// The strategy for CSIDrivers.
 #[derive(Debug)]
-pub struct CsiDriver;
+pub(crate) struct CsiDriver;
 
 impl Strategy for CsiDriver {
     fn default(&self, object: &mut Value) {
@@ -136,7 +137,7 @@ fn validate_token_requests(requests: &[Value]) -> Vec<FieldError> {
 
 /// The strategy for CSINodes.
 #[derive(Debug)]
-pub struct CsiNode;
+pub(crate) struct CsiNode;
 
 impl Strategy for CsiNode {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
@@ -201,7 +202,7 @@ impl Strategy for CsiNode {
 
 /// The strategy for CSIStorageCapacities.
 #[derive(Debug)]
-pub struct CsiStorageCapacity;
+pub(crate) struct CsiStorageCapacity;
 
 impl Strategy for CsiStorageCapacity {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

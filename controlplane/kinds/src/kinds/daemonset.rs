@@ -8,19 +8,19 @@ use serde_json::{Value, json};
 
 use super::check;
 use super::deployment::{amount, percent};
-use super::equality::changed;
+use super::equality::{bump_generation_for, changed};
 use super::golang;
-use super::look::{EditFields, Look, bump_generation_for};
+use super::look::{EditFields, Look};
 use super::pod::{defaults, warning};
 use super::show;
 use super::template::{self, Owner};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
 /// The strategy for DaemonSets.
 #[derive(Debug)]
-pub struct DaemonSet;
+pub(crate) struct DaemonSet;
 
 impl Strategy for DaemonSet {
     fn default(&self, object: &mut Value) {

@@ -13,11 +13,11 @@ use super::look::{EditFields, Look, bump_generation_if};
 use super::pod::{defaults, warning};
 use super::show;
 use super::template::{self, Owner};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for Deployments.
 #[derive(Debug)]
-pub struct Deployment;
+pub(crate) struct Deployment;
 
 impl Strategy for Deployment {
     fn default(&self, object: &mut Value) {

@@ -8,11 +8,11 @@ use serde_json::Value;
 use super::check;
 use super::look::{EditFields, Look};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for Endpoints.
 #[derive(Debug)]
-pub struct Endpoints;
+pub(crate) struct Endpoints;
 
 // Differs from Kubernetes: subsets are stored as written. Kubernetes repacks them so that each set
 // of ports appears once, in hash order.

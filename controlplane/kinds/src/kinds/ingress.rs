@@ -5,13 +5,14 @@ use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
-use super::look::{EditFields, Look, bump_generation_for};
+use super::equality::bump_generation_for;
+use super::look::{EditFields, Look};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for Ingresses.
 #[derive(Debug)]
-pub struct Ingress;
+pub(crate) struct Ingress;
 
 impl Strategy for Ingress {
     fn prepare_create(&self, object: &mut Value) {

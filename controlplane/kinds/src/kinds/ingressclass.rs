@@ -6,15 +6,16 @@ use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::check;
-use super::look::{EditFields, Look, bump_generation_for};
+use super::equality::bump_generation_for;
+use super::look::{EditFields, Look};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const CONTROLLER_BYTES_MAX: usize = 250;
 
 /// The strategy for IngressClasses.
 #[derive(Debug)]
-pub struct IngressClass;
+pub(crate) struct IngressClass;
 
 impl Strategy for IngressClass {
     fn default(&self, object: &mut Value) {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::look::{EditFields, Look};
 use super::table::{AGE, NAME, text};
 use super::{check, show};
-use crate::kind::{Column, Strategy};
+use crate::strategy::{Column, Strategy};
 
 pub(crate) const IP_ADDRESS: &[Column] =
     &[NAME, text("ParentRef", "The object that has the address."), AGE];
@@ -19,11 +19,11 @@ pub(crate) const SERVICE_CIDR: &[Column] =
 
 /// The strategy for IPAddresses.
 #[derive(Debug)]
-pub struct IpAddress;
+pub(crate) struct IpAddress;
 
 /// The strategy for ServiceCIDRs.
 #[derive(Debug)]
-pub struct ServiceCidr;
+pub(crate) struct ServiceCidr;
 
 impl Strategy for IpAddress {
     fn validate_name(&self, name: &str, _prefix: bool) -> Vec<String> {

@@ -7,14 +7,14 @@ use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
-use super::equality::same_at;
+use super::equality::{bump_generation_for, same_at};
 use super::golang;
 use super::jobpolicy;
 use super::jobstatus::{self, has_condition};
-use super::look::{EditFields, Look, bump_generation_for};
+use super::look::{EditFields, Look};
 use super::pod::{self, defaults};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
 /// The generated pod labels, each with the metadata field that supplies its value.
@@ -27,7 +27,7 @@ const GENERATED_LABELS: [(&str, &str); 4] = [
 
 /// The strategy for Jobs.
 #[derive(Debug)]
-pub struct Job;
+pub(crate) struct Job;
 
 impl Strategy for Job {
     fn default(&self, object: &mut Value) {

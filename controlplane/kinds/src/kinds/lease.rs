@@ -7,11 +7,11 @@ use serde_json::Value;
 use super::check;
 use super::look::Look;
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for Leases.
 #[derive(Debug)]
-pub struct Lease;
+pub(crate) struct Lease;
 
 impl Strategy for Lease {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

@@ -12,13 +12,13 @@ use super::look::{EditFields, Look, Repeats};
 use super::pod::resource_check::{container_resource, may_overcommit, resource_name};
 use super::pod::resources::{amount, round_lists};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const FIELDS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
 
 /// The strategy for LimitRanges.
 #[derive(Debug)]
-pub struct LimitRange;
+pub(crate) struct LimitRange;
 
 impl Strategy for LimitRange {
     fn prepare_create(&self, object: &mut Value) {

@@ -9,16 +9,14 @@ use serde_json::{Value, json};
 use super::check;
 use super::look::{EditFields, Look};
 use super::show;
-#[doc(hidden)]
-pub use crate::compat::prepare_deletion;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The finalizer that keeps a namespace until it is empty.
-pub const FINALIZER: &str = "kubernetes";
+pub(crate) const FINALIZER: &str = "kubernetes";
 
 /// The strategy for Namespaces.
 #[derive(Debug)]
-pub struct Namespace;
+pub(crate) struct Namespace;
 
 impl Strategy for Namespace {
     fn default(&self, object: &mut Value) {

@@ -8,13 +8,14 @@ use kijabi_model::field::FieldError;
 use serde_json::Value;
 
 use super::check;
-use super::look::{EditFields, Look, bump_generation_for};
+use super::equality::bump_generation_for;
+use super::look::{EditFields, Look};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for NetworkPolicies.
 #[derive(Debug)]
-pub struct NetworkPolicy;
+pub(crate) struct NetworkPolicy;
 
 impl Strategy for NetworkPolicy {
     fn default(&self, object: &mut Value) {

@@ -6,15 +6,16 @@ use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
+use super::equality::bump_generation_for;
 use super::golang;
-use super::look::{EditFields, Look, bump_generation_for};
+use super::look::{EditFields, Look};
 use super::show;
 use super::template;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for PodDisruptionBudgets.
 #[derive(Debug)]
-pub struct PodDisruptionBudget;
+pub(crate) struct PodDisruptionBudget;
 
 impl Strategy for PodDisruptionBudget {
     fn prepare_create(&self, object: &mut Value) {

@@ -5,14 +5,15 @@ use jiff::Timestamp;
 use kijabi_model::field::FieldError;
 use serde_json::Value;
 
-use super::look::{EditFields, Look, bump_generation_for};
+use super::equality::bump_generation_for;
+use super::look::{EditFields, Look};
 use super::pod::{self, defaults};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for PodTemplates.
 #[derive(Debug)]
-pub struct PodTemplate;
+pub(crate) struct PodTemplate;
 
 impl Strategy for PodTemplate {
     fn default(&self, object: &mut Value) {

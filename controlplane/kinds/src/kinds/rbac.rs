@@ -10,22 +10,22 @@ use super::check;
 use super::golang;
 use super::look::{EditFields, Look, same};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
 /// The strategy for Roles and ClusterRoles.
 #[derive(Debug)]
-pub struct Role {
+pub(crate) struct Role {
     /// Whether this is ClusterRole.
-    pub cluster: bool,
+    pub(crate) cluster: bool,
 }
 
 /// The strategy for RoleBindings and ClusterRoleBindings.
 #[derive(Debug)]
-pub struct Binding {
+pub(crate) struct Binding {
     /// Whether this is ClusterRoleBinding.
-    pub cluster: bool,
+    pub(crate) cluster: bool,
 }
 
 impl Strategy for Role {

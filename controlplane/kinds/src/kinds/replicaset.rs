@@ -7,15 +7,16 @@ use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
-use super::look::{EditFields, Look, bump_generation_for};
+use super::equality::bump_generation_for;
+use super::look::{EditFields, Look};
 use super::pod::{defaults, warning};
 use super::show;
 use super::template::{self, Owner};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for ReplicaSets.
 #[derive(Debug)]
-pub struct ReplicaSet;
+pub(crate) struct ReplicaSet;
 
 impl Strategy for ReplicaSet {
     fn default(&self, object: &mut Value) {

@@ -7,15 +7,16 @@ use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
 use super::check;
-use super::look::{EditFields, Look, bump_generation_for};
+use super::equality::bump_generation_for;
+use super::look::{EditFields, Look};
 use super::pod::{self, defaults, warning};
 use super::show;
 use super::template;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for ReplicationControllers.
 #[derive(Debug)]
-pub struct ReplicationController;
+pub(crate) struct ReplicationController;
 
 impl Strategy for ReplicationController {
     fn default(&self, object: &mut Value) {

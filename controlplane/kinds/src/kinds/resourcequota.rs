@@ -12,11 +12,11 @@ use super::look::{EditFields, Look};
 use super::pod::resource_check;
 use super::pod::resources::round_lists;
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for ResourceQuotas.
 #[derive(Debug)]
-pub struct ResourceQuota;
+pub(crate) struct ResourceQuota;
 
 impl Strategy for ResourceQuota {
     fn default(&self, object: &mut Value) {

@@ -10,11 +10,11 @@ use super::check;
 use super::look::{Look, Repeats};
 use super::pod::{placement_check, resource_check};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for RuntimeClasses.
 #[derive(Debug)]
-pub struct RuntimeClass;
+pub(crate) struct RuntimeClass;
 
 impl Strategy for RuntimeClass {
     fn may_create_on_update(&self) -> bool {

@@ -12,11 +12,11 @@ use super::check;
 use super::configmap::{DATA_BYTES_MAX, decoded_length, validate_immutable};
 use super::look::{EditFields, Look};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for Secrets.
 #[derive(Debug)]
-pub struct Secret;
+pub(crate) struct Secret;
 
 impl Strategy for Secret {
     fn default(&self, object: &mut Value) {

@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 
 use super::look::{EditFields, Look};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for ServiceAccounts.
 #[derive(Debug)]
-pub struct ServiceAccount;
+pub(crate) struct ServiceAccount;
 
 impl Strategy for ServiceAccount {
     fn prepare_create(&self, object: &mut Value) {

@@ -10,14 +10,14 @@ use serde_json::{Value, json};
 
 use super::check;
 use super::deployment;
-use super::equality::same_at;
+use super::equality::{bump_generation_for, same_at};
 use super::golang;
-use super::look::{EditFields, Look, bump_generation_for};
+use super::look::{EditFields, Look};
 use super::persistentvolumeclaim::{claim_spec, default_claim_spec};
 use super::pod::{defaults, warning};
 use super::show;
 use super::template::{self, Owner};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// Fields of the spec that an update may change.
 const MUTABLE_FIELDS: &[&str] = &[
@@ -32,7 +32,7 @@ const MUTABLE_FIELDS: &[&str] = &[
 
 /// The strategy for StatefulSets.
 #[derive(Debug)]
-pub struct StatefulSet;
+pub(crate) struct StatefulSet;
 
 impl Strategy for StatefulSet {
     fn default(&self, object: &mut Value) {

@@ -9,14 +9,14 @@ use serde_json::Value;
 use super::check;
 use super::look::{EditFields, Look, Repeats};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const PARAMETERS_MAX: usize = 512;
 const PARAMETER_BYTES_MAX: usize = 256 * 1024;
 
 /// The strategy for StorageClasses.
 #[derive(Debug)]
-pub struct StorageClass;
+pub(crate) struct StorageClass;
 
 impl Strategy for StorageClass {
     fn default(&self, object: &mut Value) {

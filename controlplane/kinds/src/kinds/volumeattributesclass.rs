@@ -7,11 +7,11 @@ use serde_json::Value;
 use super::look::{Look, same};
 use super::show;
 use super::storageclass::{parameters, provisioner};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for VolumeAttributesClasses.
 #[derive(Debug)]
-pub struct VolumeAttributesClass;
+pub(crate) struct VolumeAttributesClass;
 
 impl Strategy for VolumeAttributesClass {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

@@ -9,18 +9,19 @@ use kijabi_model::name;
 use serde_json::{Value, json};
 
 use super::admission_expression::match_conditions;
-use super::look::{EditFields, Look, Repeats, bump_generation_for};
+use super::equality::bump_generation_for;
+use super::look::{EditFields, Look, Repeats};
 use super::{admission_rule, check, client_config, show};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const NO_SIDE_EFFECTS: &[&str] = &["None", "NoneOnDryRun"];
 const SIDE_EFFECTS: &[&str] = &["None", "NoneOnDryRun", "Some", "Unknown"];
 
 /// The strategy for webhook configurations.
 #[derive(Debug)]
-pub struct WebhookConfiguration {
+pub(crate) struct WebhookConfiguration {
     /// Whether this is MutatingWebhookConfiguration.
-    pub is_mutating: bool,
+    pub(crate) is_mutating: bool,
 }
 
 /// Which of the newer rules are enforced.

@@ -116,6 +116,7 @@ async fn isolated(
             .clone()
             .or_else(|| encryption::find(&pki_dir)),
         pki_dir,
+        service_ranges: description.cluster.service_ranges()?,
         cluster_defaults: kijabi_apiserver::ClusterDefaults::Never,
         ..kijabi_apiserver::Config::default()
     };
@@ -125,7 +126,7 @@ async fn isolated(
     Assembly::run(OnError::Return, stop, async |assembly| {
         assembly.start_store(store, Options::default()).await?;
         let census = Census::take(access::client(vec![socket], None).any().await?).await?;
-        let api = assembly.start_api(config, description.cluster.service_ranges()?, None).await?;
+        let api = assembly.start_api(config).await?;
         let kubeconfig = api.pki().admin_kubeconfig()?;
         let client = component::client(&kubeconfig).await?;
         let verdict = tokio::select! {

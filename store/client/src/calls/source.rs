@@ -7,8 +7,8 @@ use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::auth_client::AuthClient;
 use kijabi_proto::etcdserverpb::kv_client::KvClient;
 use kijabi_proto::etcdserverpb::lease_client::LeaseClient;
-use kijabi_proto::standby;
 use kijabi_proto::standby::standby_client::StandbyClient;
+use kijabi_proto::{EtcdError, standby};
 use tonic::Code;
 
 use super::{MESSAGE_BYTES_MAX, SCAN_TIMEOUT};
@@ -19,6 +19,8 @@ use crate::transport::Transport;
 
 /// As a key and as a range end: all keys.
 pub const ALL: Bytes = Bytes::from_static(&[0]);
+/// The store's log shows this name once it has auth enabled.
+const NO_USER: &str = "kijabi-standby-asks-whether-auth-is-enabled";
 
 impl Connection {
     /// Kijabi's own service.
@@ -59,6 +61,17 @@ impl Connection {
         match self.call(KvClient::new(self.transport.anonymous()).range(request)).await {
             Err(Error::Denied { .. }) => Ok(None),
             response => response.map(|it| Some(it.header.unwrap_or_default().revision)),
+        }
+    }
+
+    /// Whether auth is enabled. Unlike [`Self::auth_status`], a failed login costs no entry in etcd's
+    /// log, and needs no rights.
+    pub async fn has_auth(&self) -> Result<bool, Error> {
+        let request = pb::AuthenticateRequest { name: NO_USER.into(), password: String::new() };
+        match self.call(AuthClient::new(self.transport.anonymous()).authenticate(request)).await {
+            Ok(_) | Err(Error::Denied { .. }) => Ok(true),
+            Err(error) if error.is(EtcdError::AuthNotEnabled) => Ok(false),
+            Err(error) => Err(error),
         }
     }
 

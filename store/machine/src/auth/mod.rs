@@ -7,13 +7,10 @@
 mod authorize;
 mod caller;
 mod change;
-mod error;
 mod interval_set;
 pub(crate) mod rows;
 
 pub use caller::Caller;
-pub use change::AuthEvent;
-pub use error::AuthError;
 pub use rows::auth_rows;
 
 use std::collections::BTreeMap;
@@ -22,7 +19,9 @@ use bytes::Bytes;
 use kijabi_proto::authpb::permission::Type;
 use kijabi_proto::authpb::{Permission, Role, User};
 
+use crate::auth_error::AuthError;
 use crate::mvcc::KeyRange;
+use crate::outcome::AuthEvent;
 use crate::state::{StateError, StateReader};
 use interval_set::IntervalSet;
 
@@ -143,7 +142,6 @@ impl Auth {
 
     /// What the tokens must learn when `new` replaces this store without the changes in between. A
     /// user that was deleted and added again has another salt.
-    #[doc(hidden)]
     pub fn events_until(&self, new: &Self) -> Vec<AuthEvent> {
         let is_changed = |(name, old): &(&String, &Account)| {
             new.users.get(*name).is_none_or(|it| it.user.password != old.user.password)

@@ -15,10 +15,9 @@ use std::task::{Context, Poll};
 
 use futures::Stream;
 use kijabi_common::tasks::{self, Shutdown};
-use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
 use kijabi_proto::etcdserverpb::watch_server::Watch;
-use kijabi_server::status::EtcdError;
+use kijabi_proto::{EtcdError, etcdserverpb as pb};
 use tonic::{Request, Response, Status, Streaming};
 
 pub(crate) use hub::Hub;

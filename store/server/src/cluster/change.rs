@@ -6,13 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kijabi_common::clock;
+use kijabi_proto::EtcdError;
 
 use super::check::ClusterState;
 use super::{ChangeResult, Cluster, POLL_INTERVAL};
 use crate::base::identity;
 use crate::base::ids::{LogIndex, MemberId};
 use crate::base::limits::LEADER_TRANSFER_TIMEOUTS_MAX;
-use crate::base::status::EtcdError;
 use crate::replication::consensus::{ConfChangeError, MembershipView, Peer};
 use crate::replication::transfer;
 

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kijabi_proto::EtcdError;
 use kijabi_proto::command::MemberAttributes;
 
 use crate::base::ids::{LogIndex, MemberId};
-use crate::base::status::EtcdError;
 
 /// How long members must have been connected before a change may rely on them, as in etcd.
 pub(crate) const HEALTH_INTERVAL: Duration = Duration::from_secs(5);

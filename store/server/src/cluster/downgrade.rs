@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use kijabi_machine::{Caller, Version};
+use kijabi_proto::EtcdError;
 use kijabi_proto::command::command::Request;
 use kijabi_proto::command::{ClusterVersionSet, DowngradeInfoSet};
 
 use crate::base::error::Error;
-use crate::base::status::EtcdError;
 use crate::store::Store;
 use crate::telemetry::logging::lines;
 

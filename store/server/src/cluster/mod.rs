@@ -30,12 +30,12 @@ use tonic::Status;
 pub(crate) use change::Change;
 pub(crate) use check::peer_urls;
 use connectivity::Connectivity;
+use kijabi_proto::EtcdError;
 use rpc::MembershipRpc;
 
 use crate::base::fatal::Fatal;
 use crate::base::ids::{LogIndex, MemberId};
 use crate::base::limits::MEMBER_CHANGES_WAITING_MAX;
-use crate::base::status::EtcdError;
 use crate::replication::consensus::Raft;
 use crate::replication::peer::Peers;
 use crate::store::Store;

@@ -4,10 +4,9 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use kijabi_proto::etcdserverpb as pb;
+use kijabi_proto::{EtcdError, etcdserverpb as pb};
 
 use crate::base::role::Need;
-use crate::base::status::EtcdError;
 use crate::store::Store;
 use crate::telemetry::logging::lines;
 use crate::telemetry::metrics::Metrics;

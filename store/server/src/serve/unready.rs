@@ -5,13 +5,13 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, StatusCode, Version, header};
 use hyper::body::Incoming;
+use kijabi_proto::EtcdError;
 use tonic::Status;
 use tonic::body::Body;
 
 use super::Grpc;
 use super::handler::Handler;
 use super::page::{TEXT, respond};
-use crate::base::status::EtcdError;
 use crate::telemetry::metrics::Metrics;
 
 /// The metrics are `None` until the member has opened its files.

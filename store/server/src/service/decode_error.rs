@@ -6,10 +6,9 @@
 use std::fmt::Display;
 
 use http::Response;
+use kijabi_proto::EtcdError;
 use tonic::body::Body;
 use tonic::{Code, Status};
-
-use crate::base::status::EtcdError;
 
 /// The path of the one request that can be nested.
 const TXN_PATH: &str = "/etcdserverpb.KV/Txn";

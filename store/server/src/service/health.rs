@@ -1,13 +1,13 @@
 //! The standard gRPC health service. As in etcd, only the empty service name exists.
 
 use kijabi_common::tasks::Shutdown;
+use kijabi_proto::EtcdError;
 use kijabi_proto::health::health_check_response::ServingStatus;
 use kijabi_proto::health::health_server::Health;
 use kijabi_proto::health::{HealthCheckRequest, HealthCheckResponse};
 use tonic::{Request, Response, Status};
 
 use super::responses::ResponseStream;
-use crate::base::status::EtcdError;
 
 pub(crate) struct HealthService {
     shutdown: Shutdown,

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use futures::{FutureExt as _, Stream};
 use http_body::{Body as HttpBody, Frame};
 use kijabi_common::tasks::{self, Shutdown};
+use kijabi_proto::EtcdError;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tonic::Status;
 
 use crate::base::framing::trailers;
-use crate::base::status::EtcdError;
 
 /// What a producer has sent, and then its result. Dropping it cancels the producer.
 pub(crate) struct ResponseStream<T> {

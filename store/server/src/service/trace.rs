@@ -10,16 +10,15 @@ use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use kijabi_common::clock::{self, Instant};
 use kijabi_machine::Caller;
-use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::request_op::Request as Op;
 use kijabi_proto::usage::Counts;
+use kijabi_proto::{EtcdError, etcdserverpb as pb};
 use prost::Message;
 use tonic::body::Body;
 use tonic::{Request, Response, Status};
 
 use super::Connection;
 use super::range::{BodyOverride, KeyCount};
-use crate::base::status::EtcdError;
 use crate::security::tls::PeerIdentity;
 use crate::telemetry::logging::Repeats;
 use crate::telemetry::logging::lines::{self, RequestStats};

@@ -8,12 +8,11 @@ use std::time::Duration;
 
 use kijabi_machine::{Error as MachineError, quota_cost};
 use kijabi_proto::command::command::Request;
-use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::alarm_request::AlarmAction;
+use kijabi_proto::{EtcdError, etcdserverpb as pb};
 
 use crate::base::error::Error;
 use crate::base::ids::MemberId;
-use crate::base::status::EtcdError;
 use crate::store::Store;
 use crate::telemetry::logging::lines;
 

@@ -17,6 +17,7 @@ use http_body::{Body as HttpBody, Frame};
 use kijabi_common::tasks::Shutdown;
 use kijabi_common::{clock, rng};
 use kijabi_machine::state::StateError;
+use kijabi_proto::EtcdError;
 use kijabi_proto::etcdserverpb::WatchRequest;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -27,7 +28,6 @@ use super::session::{HistoryRead, Session, WatchSource};
 use super::stream_auth::StreamAuth;
 use crate::base::framing::trailers;
 use crate::base::raft_status::RaftStatus;
-use crate::base::status::EtcdError;
 use crate::hub::history_cache::HistoryBatch;
 use crate::telemetry::usage::{Listed, Watchers};
 

@@ -2,10 +2,10 @@
 //! continue after the token expires.
 
 use kijabi_machine::Caller;
+use kijabi_proto::EtcdError;
 use tonic::Status;
 
 use crate::base::error::Error;
-use crate::base::status::EtcdError;
 use crate::security::auth::Rpc;
 use crate::store::Store;
 use crate::store::credentials::Credentials;

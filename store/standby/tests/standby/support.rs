@@ -17,6 +17,8 @@ use kijabi_test_ports::free_url;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use crate::relay::Relay;
+
 const TIMEOUT: Duration = Duration::from_secs(90);
 pub(crate) const LEARNER: &str = "etcdserver: rpc not supported for learner";
 pub(crate) const PASSWORD: &str = "secret";
@@ -74,12 +76,44 @@ pub(crate) async fn becomes_equal(copy: &str, source: &str) {
 
 /// The whole response to an HTTP GET.
 pub(crate) async fn http_get(url: &str, path: &str) -> String {
+    http(url, &format!("GET {path} HTTP/1.0\r\n\r\n")).await
+}
+
+pub(crate) async fn http_post(url: &str, path: &str, body: &str) -> String {
+    let length = body.len();
+    http(url, &format!("POST {path} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{body}")).await
+}
+
+async fn http(url: &str, request: &str) -> String {
     let address = url.trim_start_matches("http://");
     let (mut stream, mut text) =
         (tokio::net::TcpStream::connect(address).await.unwrap(), String::new());
-    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await.unwrap();
+    stream.write_all(request.as_bytes()).await.unwrap();
     stream.read_to_string(&mut text).await.unwrap();
     text
+}
+
+pub(crate) async fn dial(url: &str) -> Option<Connection> {
+    dial_as(url, None).await
+}
+
+/// The same for a user, who logs in when the member asks for that.
+pub(crate) async fn dial_as(url: &str, user: Option<&str>) -> Option<Connection> {
+    let flags = StoreFlags {
+        user: user.map(|name| format!("{name}:{PASSWORD}")),
+        command_timeout: Some(TIMEOUT),
+        ..StoreFlags::default()
+    };
+    kijabi_store_client::Client::new(flags).dial(url).await.ok()
+}
+
+/// A source that advertises a relay, so that a standby reaches it in no other way.
+pub(crate) async fn behind_a_relay() -> (Cluster, Relay) {
+    let mut source = Cluster::prepare(1, &[]);
+    let relay = Relay::start(source.url(0)).await;
+    source.configs[0].advertise_client_urls = vec![relay.url.clone()];
+    source.start().await;
+    (source, relay)
 }
 
 /// Members of Kijabi that keep their ports across restarts.
@@ -162,13 +196,7 @@ impl Cluster {
     }
 
     async fn connect(&self, member: usize) -> Option<Connection> {
-        let flags = StoreFlags {
-            user: Some(format!("root:{PASSWORD}")),
-            command_timeout: Some(TIMEOUT),
-            ..StoreFlags::default()
-        };
-        // It logs in only if the member asks for that.
-        kijabi_store_client::Client::new(flags).dial(self.url(member)).await.ok()
+        dial_as(self.url(member), Some("root")).await
     }
 
     /// The leader's number and status.

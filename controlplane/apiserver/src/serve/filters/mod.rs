@@ -12,11 +12,11 @@ mod inflight;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::header;
-use http::{Method, StatusCode};
+use http::{StatusCode, header};
 use kijabi_common::clock;
 use kijabi_common::panics::{self, Panic};
 use kijabi_common::tasks::Shutdown;
+use kijabi_net::head;
 
 use crate::backend::metrics::Metrics;
 use crate::base::body::RequestBody;
@@ -35,29 +35,29 @@ use crate::security::authz::Authorizer;
 use crate::security::impersonation;
 use crate::serve::flowcontrol::{Admitted, FlowControl};
 
-pub use inflight::InFlight;
+pub(crate) use inflight::InFlight;
 
 /// The filter chain and the router behind it.
 #[derive(Debug)]
-pub struct Filters {
+pub(crate) struct Filters {
     /// Authenticates requests.
-    pub authenticator: Authenticator,
+    pub(crate) authenticator: Authenticator,
     /// Authorizes requests.
-    pub authorizer: Authorizer,
+    pub(crate) authorizer: Authorizer,
     /// The audit log, if one is configured.
-    pub audit: Option<Arc<Audit>>,
+    pub(crate) audit: Option<Arc<Audit>>,
     /// API Priority and Fairness.
-    pub flow: FlowControl,
+    pub(crate) flow: FlowControl,
     /// Counts requests in flight.
-    pub in_flight: InFlight,
+    pub(crate) in_flight: InFlight,
     /// How long a request may take, unless it is long-running.
-    pub request_timeout: Duration,
+    pub(crate) request_timeout: Duration,
     /// Request metrics.
-    pub metrics: Arc<Metrics>,
+    pub(crate) metrics: Arc<Metrics>,
     /// Where requests go.
-    pub router: Router,
+    pub(crate) router: Router,
     /// Ends open streams when the server stops.
-    pub shutdown: Shutdown,
+    pub(crate) shutdown: Shutdown,
 }
 
 /// HTTP/2 has the host in the URI, not in a header.
@@ -71,7 +71,7 @@ fn fill_in_host(parts: &mut http::request::Parts) {
 
 impl Filters {
     /// Answers one request of a connection.
-    pub async fn serve(
+    pub(crate) async fn serve(
         &self,
         peer: &PeerIdentity,
         request: http::Request<RequestBody>,
@@ -79,7 +79,7 @@ impl Filters {
         let started = clock::now();
         let (mut parts, body) = request.into_parts();
         let audit_id = decorate::audit_id(&parts.headers);
-        let is_head = parts.method == Method::HEAD;
+        let method = parts.method.clone();
         let accept = parts.headers.get(header::ACCEPT).cloned();
         let takes_gzip = compress::accepts_gzip(&parts.headers);
         let warnings = Warnings::default();
@@ -132,9 +132,7 @@ impl Filters {
         if takes_gzip && !(info.is_long_running() && Collection::is_in(&response)) {
             response = compress::compressed(response).await;
         }
-        if is_head {
-            response = decorate::without_body(response);
-        }
+        response = head::response_to(&method, response);
         response = self.end_at_shutdown(response, &info, served);
         match seats {
             Some(seats) => delivery::paced(response, seats, self.request_timeout),
@@ -253,8 +251,7 @@ impl Filters {
             request.warnings.caller().impersonator = Some(user.name.clone());
         }
         let own = audit_context.record.as_ref().map(|_| user.clone());
-        let user =
-            impersonation::impersonate_for(&self.authorizer, user, headers, Some(info)).await?;
+        let user = impersonation::impersonate(&self.authorizer, user, headers, Some(info)).await?;
         if let Some(record) = audit_context.record.as_mut().filter(|_| own.as_ref() != Some(&user))
         {
             record.impersonated(&user);

@@ -10,22 +10,23 @@ use jiff::Timestamp;
 use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
-use super::look::{EditFields, Look, bump_generation_for, same};
+use super::equality::bump_generation_for;
+use super::look::{EditFields, Look, same};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for admission policies.
 #[derive(Debug)]
-pub struct AdmissionPolicy {
+pub(crate) struct AdmissionPolicy {
     /// Whether this is MutatingAdmissionPolicy.
-    pub is_mutating: bool,
+    pub(crate) is_mutating: bool,
 }
 
 /// The strategy for admission policy bindings.
 #[derive(Debug)]
-pub struct AdmissionPolicyBinding {
+pub(crate) struct AdmissionPolicyBinding {
     /// Whether this is MutatingAdmissionPolicyBinding.
-    pub is_mutating: bool,
+    pub(crate) is_mutating: bool,
 }
 
 /// Defaults a `MatchResources`.

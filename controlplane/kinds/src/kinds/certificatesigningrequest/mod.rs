@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::look::{EditFields, Look};
 use super::{check as common, show};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 use check::Endpoint;
 pub(crate) use check::signer_name;
 
@@ -21,7 +21,7 @@ const FAILED: &str = "Failed";
 
 /// The strategy for CertificateSigningRequests.
 #[derive(Debug)]
-pub struct CertificateSigningRequest;
+pub(crate) struct CertificateSigningRequest;
 
 impl Strategy for CertificateSigningRequest {
     fn prepare_create(&self, object: &mut Value) {

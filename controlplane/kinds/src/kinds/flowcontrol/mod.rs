@@ -9,10 +9,11 @@ use kijabi_model::field::FieldError;
 use kijabi_model::objectmeta;
 use serde_json::{Value, json};
 
-use super::look::{EditFields, Look, bump_generation_for};
+use super::equality::bump_generation_for;
+use super::look::{EditFields, Look};
 use super::show;
 use super::table::{AGE, NAME, text};
-use crate::kind::{Column, Strategy};
+use crate::strategy::{Column, Strategy};
 
 pub(crate) const FLOW_SCHEMA: &[Column] = &[
     NAME,
@@ -35,11 +36,11 @@ pub(crate) const PRIORITY_LEVEL: &[Column] = &[
 
 /// The strategy for FlowSchemas.
 #[derive(Debug)]
-pub struct FlowSchema;
+pub(crate) struct FlowSchema;
 
 /// The strategy for PriorityLevelConfigurations.
 #[derive(Debug)]
-pub struct PriorityLevelConfiguration;
+pub(crate) struct PriorityLevelConfiguration;
 
 fn prepare_create(object: &mut Value) {
     object.put("status", json!({}));

@@ -5,7 +5,7 @@
 
 mod check;
 mod targets;
-pub mod v1;
+pub(crate) mod v1;
 
 use jiff::Timestamp;
 use kijabi_model::field::FieldError;
@@ -14,11 +14,11 @@ use serde_json::{Value, json};
 use super::check as common;
 use super::look::{EditFields, Look};
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for autoscaling/v2 HorizontalPodAutoscalers.
 #[derive(Debug)]
-pub struct HorizontalPodAutoscaler;
+pub(crate) struct HorizontalPodAutoscaler;
 
 /// The default target CPU utilization.
 const CPU_PERCENT: i64 = 80;

@@ -18,14 +18,14 @@ use super::pod::defaults::plugin_volume;
 use super::pod::resources::round_lists;
 use super::pod::warning::DEPRECATED_LABELS;
 use super::show;
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 const MOUNT_OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
 const LAST_CHANGE: &str = "lastPhaseTransitionTime";
 
 /// The strategy for PersistentVolumes.
 #[derive(Debug)]
-pub struct PersistentVolume;
+pub(crate) struct PersistentVolume;
 
 impl Strategy for PersistentVolume {
     fn default(&self, object: &mut Value) {

@@ -28,8 +28,9 @@ use kijabi_model::codec::special::{Precision, time_value};
 use kijabi_model::field::FieldError;
 use serde_json::{Value, json};
 
-use super::look::{EditFields, Look, bump_generation_for};
-use crate::kind::Strategy;
+use super::equality::bump_generation_for;
+use super::look::{EditFields, Look};
+use crate::strategy::Strategy;
 
 pub use ephemeral::{prepare_ephemeral, validate_ephemeral};
 pub(crate) use kijabi_model::pod_resources as resources;
@@ -83,7 +84,7 @@ fn all_containers<'a>(spec: &'a Value, path: &'a str) -> impl Iterator<Item = (&
 
 /// The strategy for Pods.
 #[derive(Debug)]
-pub struct Pod;
+pub(crate) struct Pod;
 
 impl Strategy for Pod {
     fn default(&self, object: &mut Value) {

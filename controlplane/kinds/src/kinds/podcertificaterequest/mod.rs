@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::certificatesigningrequest::signer_name;
 use super::look::{EditFields as _, Look as _};
 use super::{check, show};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The minimum lifetime of a certificate.
 pub(super) const SECONDS_MIN: i64 = 3_600;
@@ -164,6 +164,8 @@ fn requested_key(spec: &Value) -> Result<Vec<u8>, FieldError> {
             &format!("{bits}-bit modulus"),
             "RSA keys must have modulus size 3072 or 4096",
         )),
-        _ => Err(invalid("unknown public key type; supported types are Ed25519, ECDSA, and RSA")),
+        KeyType::Other => {
+            Err(invalid("unknown public key type; supported types are Ed25519, ECDSA, and RSA"))
+        }
     }
 }

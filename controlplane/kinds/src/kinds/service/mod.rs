@@ -17,14 +17,14 @@ use serde_json::{Value, json};
 
 use super::look::{EditFields, Look, same};
 use super::show::{self, NONE, or};
-use crate::kind::Strategy;
+use crate::strategy::Strategy;
 
 /// The strategy for Services in an IPv4-only cluster.
 #[derive(Debug)]
-pub struct Service;
+pub(crate) struct Service;
 
 /// Prepares and validates Services in a cluster with these IP families, primary first. For
-/// everything else, use [`Service`].
+/// everything else, use `Service`.
 #[derive(Clone, Debug)]
 pub struct WithFamilies(pub Cow<'static, [&'static str]>);
 

@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
+use kijabi_model::well_known::HOSTNAME;
+
 use super::{constraints, partition, query, uses_system_defaults};
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{SCORE_MAX, Score, View};
-use crate::node::HOSTNAME_LABEL;
 use crate::pod::PodInfo;
 use crate::topology::{DomainCounts, Partition, Topology};
 
@@ -33,15 +34,19 @@ struct SoftSpread {
 }
 
 /// Applies to pods with soft constraints, explicit or default.
-pub fn prepare(pod: &PodInfo, cluster: &mut Cluster, feasible: &[Slot]) -> Option<Box<dyn Score>> {
+pub(crate) fn prepare(
+    pod: &PodInfo,
+    cluster: &mut Cluster,
+    feasible: &[Slot],
+) -> Option<Box<dyn Score>> {
     let spreads = constraints(pod, cluster, false);
     if spreads.is_empty() {
         return None;
     }
     let needs_all_labels = !uses_system_defaults(pod);
     let constraints = spreads.iter().map(|spread| {
-        let partition = if spread.topology_key == HOSTNAME_LABEL {
-            Partition { by_node: true, ..Partition::by_label(HOSTNAME_LABEL) }
+        let partition = if spread.topology_key == HOSTNAME {
+            Partition { by_node: true, ..Partition::by_label(HOSTNAME) }
         } else {
             partition(spread, if needs_all_labels { &spreads } else { &[] }, pod)
         };

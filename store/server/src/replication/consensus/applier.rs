@@ -14,8 +14,8 @@ use std::time::Duration;
 use futures::{Stream, TryStreamExt as _};
 use kijabi_common::clock;
 use kijabi_disk::fault::{Fault, Kind};
-use kijabi_disk::snapshot::{Checkpoint, Encoder, StateHome};
-use kijabi_disk::state::State;
+use kijabi_disk::snapshot::{Encoder, StateHome};
+use kijabi_disk::state::{Checkpoint, State};
 use kijabi_disk::wal::LogEntry;
 use kijabi_machine::standby::allows_readers;
 use kijabi_machine::state::{StateBatch, StateError, StateOp, StateView, Table};
@@ -139,6 +139,11 @@ impl Applier {
         self.0.snapshot_index.subscribe()
     }
 
+    /// Subscribes to the applied index.
+    pub(crate) fn watch_applied(&self) -> watch::Receiver<LogIndex> {
+        self.0.hooks.watch_applied()
+    }
+
     /// Runs `f` under the machine's read lock.
     pub(crate) fn read<T>(&self, f: impl FnOnce(&Machine) -> T) -> T {
         f(&self.0.machine.read())
@@ -257,6 +262,7 @@ impl Applier {
                 current.leases_promote(inner.hooks.now_ms(), 0);
             }
             inner.machine.role().set(current.standby());
+            inner.machine.door().set(&current);
             *inner.state.write() = state;
             inner.machine.views().mark_outdated();
         }
@@ -330,6 +336,7 @@ impl Applier {
             if standby.is_some() {
                 inner.machine.role().set(machine.standby());
             }
+            inner.machine.door().set(&machine);
             (applied, machine.revision())
         };
         if let Some((before, after)) = members {

@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 use futures::stream;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
+use kijabi_proto::EtcdError;
 use prost_reflect::MessageDescriptor;
 use tonic::Status;
 use tonic::body::Body;
@@ -16,7 +17,6 @@ use tonic::body::Body;
 use super::decode::{self, JsonError};
 use super::messages::framed;
 use super::scan::{ScanResult, UNEXPECTED_END, ValueFinder};
-use crate::base::status::EtcdError;
 
 /// A body of JSON values.
 pub(crate) struct JsonBody {

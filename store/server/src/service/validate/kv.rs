@@ -1,9 +1,8 @@
 //! Validates single operations, standalone or inside a transaction.
 
+use kijabi_proto::EtcdError;
 use kijabi_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kijabi_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
-
-use crate::base::status::EtcdError;
 
 /// Checks a range.
 pub(crate) fn range(request: &RangeRequest) -> Result<(), EtcdError> {

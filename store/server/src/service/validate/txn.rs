@@ -7,12 +7,12 @@
 use std::collections::BTreeSet;
 
 use kijabi_machine::KeyRange;
+use kijabi_proto::EtcdError;
 use kijabi_proto::etcdserverpb::request_op::Request;
 use kijabi_proto::etcdserverpb::{RequestOp, TxnRequest};
 use kijabi_store_base::limits::TXN_DEPTH_MAX;
 
 use super::kv;
-use crate::base::status::EtcdError;
 use crate::watch::RangeSet;
 
 /// Checks a transaction whose branches may hold `ops_max` operations each.
