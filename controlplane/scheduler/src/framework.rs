@@ -151,7 +151,7 @@ pub enum Reason {
     NoDevices,
     /// The node does not declare a feature that the pod needs.
     Features,
-    /// The filter has failed, which ends the attempt. [`Filter::failure`] says why.
+    /// The filter has failed, which ends the attempt. `Filter::failure` says why.
     Failed,
 }
 
