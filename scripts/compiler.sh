@@ -10,11 +10,11 @@ cxx() { if [ -n "${tools:-}" ]; then echo "${tools}g++"; else echo "${CXX:-c++}"
 can_link() (
     work=$(mktemp -d)
     trap 'rm -rf "$work"' EXIT
-    # Another crate provides LZ4.
-    "${tools:-}nm" --undefined-only --quiet "$1" | sed -n 's/.* \(LZ4_.*\)/--defsym=\1=main/p' | sort -u >"$work/lz4"
-    "$(linker)" -xc - -xnone -Wl,--whole-archive "$1" -Wl,--no-whole-archive "-Wl,@$work/lz4" -lstdc++ -lm "${@:2}" \
-        -o "$work/program" <<<'int main(void) {}' 2>"$work/log" ||
-        { grep -m 1 -E 'undefined|cannot find' "$work/log" || tail -n 3 "$work/log"; false; } >&2
+    LC_ALL=C "$(linker)" -xc - -xnone -Wl,--whole-archive "$1" -Wl,--no-whole-archive -Wl,--warn-unresolved-symbols \
+        -lstdc++ -lm "${@:2}" -o "$work/program" <<<'int main(void) {}' 2>"$work/log" ||
+        { tail -n 3 "$work/log" >&2 && return 1; }
+    # Another crate provides LZ4, and the real link drops the code that names what RocksDB itself lacks.
+    ! grep -o 'undefined \(reference\|symbol\).*' "$work/log" | grep -v 'LZ4_\|rocksdb::' | sed -n 1p | grep . >&2
 )
 
 # Whether a folder has a RocksDB that links: `has_rocksdb FOLDER FLAG...`. The answer is kept there.
