@@ -107,6 +107,8 @@ fn crates_use_only_what_they_may() {
         ("proto", vec!["kijabi-"]),
         ("store/machine", vec!["kijabi-disk", "kijabi-server", "kijabi-kinds", "kijabi-apiserver"]),
         ("store/disk", vec!["kijabi-server", "kijabi-kinds", "kijabi-apiserver", "openraft"]),
+        ("store/snapshot", vec!["kijabi-server", "kijabi-disk"]),
+        ("store/archive", vec!["kijabi-server"]),
         ("store/server", vec!["kijabi-kinds", "kijabi-apiserver", "kijabi-agent", "kube"]),
         ("common/credentials", vec!["kijabi-"]),
         (

@@ -22,7 +22,8 @@ use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::jiff::Timestamp;
-use kijabi_server::backup::{HashCheck, Import, Source};
+use kijabi_server::backup::{Import, Source};
+use kijabi_snapshot::HashCheck;
 use x509_parser::extensions::GeneralName;
 
 use crate::backup::cluster as cluster_backup;

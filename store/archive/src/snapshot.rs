@@ -14,7 +14,7 @@ use kijabi_common::{clock, tasks};
 use kijabi_machine::Row;
 use kijabi_machine::exchange::{Bucket, Taking};
 use kijabi_machine::state::StateBatch;
-use kijabi_server::backup::{self, SnapshotFile};
+use kijabi_snapshot::SnapshotFile;
 use kijabi_store_base::limits::SNAPSHOT_DISK_RESERVE_BYTES;
 use kijabi_store_client::{Connection, Head};
 use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
@@ -85,7 +85,7 @@ pub(crate) async fn take(
         work_dir.display()
     );
     let auth = auth(link).await?;
-    let file = backup::download(link, &plain, &path_of(&plain), free / 2).await?;
+    let file = kijabi_snapshot::download(link, &plain, &path_of(&plain), free / 2).await?;
     plain.rewind()?;
     let answered_ms = clock::wall_ms();
     let packing = tasks::blocking(move || {

@@ -4,7 +4,6 @@
 //! RocksDB's own WAL is disabled. A Raft entry may therefore be purged only after
 //! [`state::State::flush`] has made its effects durable.
 
-pub mod bbolt;
 pub mod etcd_wal;
 pub mod fault;
 pub mod lock;

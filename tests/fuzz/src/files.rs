@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use crc32c::{crc32c, crc32c_append};
-use kijabi_disk::bbolt::{Reader, Writer};
 use kijabi_disk::etcd_wal::{EtcdWal, Membership};
 use kijabi_disk::vfs::RealVfs;
 use kijabi_disk::wal::{Wal, WalOptions};
 use kijabi_proto::etcdstorage::{Entry, HardState, Record};
+use kijabi_snapshot::bbolt::{Reader, Writer};
 use prost::Message as _;
 
 /// Splits `{kind, length, payload}*` from what follows the first record that is not complete.

@@ -33,7 +33,8 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
 use kijabi_bucket::{Bucket, Location, Variables, variables};
 use kijabi_common::tasks::{self, Shutdown};
-use kijabi_server::backup::{FileStatus, HashCheck, Import, NewMember, Restored, Source};
+use kijabi_server::backup::{Import, NewMember, Restored, Source};
+use kijabi_snapshot::{FileStatus, HashCheck};
 use kijabi_store::backup::flags::Moment;
 use kube::api::{DeleteParams, ListParams};
 use kube::{Api, Client};
@@ -194,7 +195,7 @@ async fn save_store(data: &Path) -> anyhow::Result<(PathBuf, FileStatus)> {
     let member =
         current.await.context("this machine's store is not up to date; see `kijabi status`")?;
     let snapshot = data.join(SNAPSHOT);
-    let saved = kijabi_server::backup::save(&member, &snapshot).await?;
+    let saved = kijabi_snapshot::save(&member, &snapshot).await?;
     Ok((snapshot, saved.status))
 }
 

@@ -7,7 +7,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use futures::future::join_all;
-use kijabi_server::backup::{HashCheck, Import};
+use kijabi_server::backup::Import;
+use kijabi_snapshot::HashCheck;
 
 use super::{archive, staging};
 use crate::machine::address_state::AddressState;

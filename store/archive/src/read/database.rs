@@ -8,12 +8,12 @@ use std::fs::File;
 use std::io::{Read as _, Seek as _};
 
 use anyhow::Context as _;
-use kijabi_disk::bbolt::Writer;
 use kijabi_machine::Row;
 use kijabi_machine::exchange::{Bucket, FINISHED_COMPACTION, SCHEDULED_COMPACTION};
 use kijabi_proto::etcdstorage::Lease;
 use kijabi_proto::mvccpb::KeyValue;
-use kijabi_server::backup::{HashCheck, SnapshotFile};
+use kijabi_snapshot::bbolt::Writer;
+use kijabi_snapshot::{HashCheck, SnapshotFile};
 use prost::Message as _;
 
 use super::Replay;

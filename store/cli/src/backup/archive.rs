@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use kijabi_archive::{Advice, Deletion, Restored, Span, time};
 use kijabi_bucket::{Folder, Location, SCHEME};
 use kijabi_common::size::size;
-use kijabi_server::backup::{HashCheck, SnapshotFile};
+use kijabi_snapshot::{HashCheck, SnapshotFile};
 use serde_json::{Value, json};
 
 use super::flags::{self, Format};

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use kijabi_bucket::Location;
-use kijabi_server::backup::{HashCheck, NewMember};
+use kijabi_server::backup::NewMember;
+use kijabi_snapshot::HashCheck;
 use kijabi_store_client::StoreFlags;
 
 use crate::kv::Keys;

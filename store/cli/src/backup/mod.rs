@@ -12,7 +12,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kijabi_server::backup::{HashCheck, Import, Restored, SnapshotFile};
+use kijabi_server::backup::{Import, Restored, hash_file};
+use kijabi_snapshot::{HashCheck, SnapshotFile};
 use kijabi_store_client::{Client, StoreFlags};
 
 pub use self::archiver::run as run_archiver;
@@ -43,7 +44,7 @@ fn save_running(flags: &StoreFlags, to: &Path, format: Format) -> anyhow::Result
     };
     runtime::run(|_| async move {
         let member = Client::new(flags.clone()).connect(url).await?;
-        let saved = within(flags, url, kijabi_server::backup::save(&member, to)).await??;
+        let saved = within(flags, url, kijabi_snapshot::save(&member, to)).await??;
         print::status(&saved.status, format)
     })
 }
@@ -151,7 +152,7 @@ fn restored(restored: &Restored, data_dir: &Path, format: Format) -> anyhow::Res
 pub fn hash(args: flags::Hash) -> anyhow::Result<()> {
     let format = args.output.write_out;
     if let Some(file) = &args.file {
-        let hashed = SnapshotFile::open(file, HashCheck::IfThere)?.hash_kv(args.rev)?;
+        let hashed = hash_file(SnapshotFile::open(file, HashCheck::IfThere)?, args.rev)?;
         let hash = EndpointHash {
             hash: hashed.hash,
             revision: hashed.revision,

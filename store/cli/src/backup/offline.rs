@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use anyhow::anyhow;
-use kijabi_server::backup::{self, Saved};
+use kijabi_server::backup;
+use kijabi_snapshot::Saved;
 
 pub(super) fn export(data_dir: &Path, wal_dir: Option<&Path>, to: &Path) -> anyhow::Result<Saved> {
     let wal_dir = || wal_dir.map(Path::to_owned);

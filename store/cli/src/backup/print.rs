@@ -5,7 +5,8 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use kijabi_common::size::size;
-use kijabi_server::backup::{FileStatus, Restored};
+use kijabi_server::backup::Restored;
+use kijabi_snapshot::FileStatus;
 
 use super::flags::Format;
 

@@ -1,4 +1,4 @@
-//! Import from and export to etcd's backend schema, row by row. `kijabi-disk` handles the bbolt
+//! Import from and export to etcd's backend schema, row by row. `kijabi-snapshot` handles the bbolt
 //! file format.
 //!
 //! MVCC rows are byte-identical on both sides, so `HashKV` agrees. Kijabi stores the current

@@ -8,12 +8,12 @@ use std::io::Write as _;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use kijabi_disk::bbolt::{BboltError, Encoder};
 use kijabi_disk::space;
 use kijabi_disk::state::State;
 use kijabi_machine::exchange::{Bucket, ExchangeError, Giving, lease_row};
 use kijabi_machine::state::{StateError, StateView, Table, Wanted};
 use kijabi_machine::{Row, record_bytes_of_head};
+use kijabi_snapshot::bbolt::{BboltError, Encoder};
 use kijabi_store_base::limits::SNAPSHOT_DISK_RESERVE_BYTES;
 
 /// A written database.

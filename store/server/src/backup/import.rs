@@ -3,17 +3,17 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kijabi_disk::bbolt::VisitPair;
 use kijabi_disk::etcd_wal::{EtcdWal, Membership, Summary};
 use kijabi_disk::state::State;
 use kijabi_machine::exchange::{Bucket, ExchangeError, Taking, row_crc};
 use kijabi_machine::state::{StateBatch, StateOp};
+use kijabi_snapshot::bbolt::VisitPair;
+use kijabi_snapshot::{HashCheck, SnapshotError, SnapshotFile};
 use kijabi_store_base::limits::IMPORT_BATCH_BYTES;
 use rustix::fs::{FlockOperation, flock};
 
 use super::etcd_data::DatabaseSummary;
-use super::snapshot_file::ScanError;
-use super::{BackupError, HashCheck, SnapshotFile, replay};
+use super::{BackupError, replay};
 use crate::base::ids::LogIndex;
 
 /// Opened etcd data.
@@ -118,8 +118,10 @@ impl Source {
         let (mut importer, mut batch, mut crc) = (Taking::default(), StateBatch::default(), 0);
         // A running etcd reuses pages faster than its keys can be read.
         for bucket in self.file.buckets().filter(|it| !self.is_running() || *it != Bucket::Key) {
-            self.file.try_scan(bucket, &mut |key, value| -> Result<(), ScanError> {
-                importer.row(bucket, key, value, &mut batch)?;
+            self.file.try_scan(bucket, &mut |key, value| -> Result<(), BackupError> {
+                importer
+                    .row(bucket, key, value, &mut batch)
+                    .map_err(SnapshotError::rows(self.path()))?;
                 if !batch.ops.is_empty() {
                     crc = row_crc(crc, key, value);
                     batch.ops.clear();
@@ -150,7 +152,7 @@ impl Source {
         bucket: Bucket,
         visit: &mut VisitPair<'_>,
     ) -> Result<(), BackupError> {
-        self.file.scan(bucket, visit)
+        Ok(self.file.scan(bucket, visit)?)
     }
 }
 
@@ -161,14 +163,16 @@ pub(super) fn import_into(state: &Arc<State>, source: &Source) -> Result<ImportS
     let (mut bytes, mut key_bytes) = (0, 0);
     let buckets: Vec<Bucket> = source.file.buckets().collect();
     for bucket in buckets {
-        source.file.try_scan(bucket, &mut |key, value| -> Result<(), ScanError> {
-            importer.row(bucket, key, value, &mut batch)?;
+        source.file.try_scan(bucket, &mut |key, value| -> Result<(), BackupError> {
+            importer
+                .row(bucket, key, value, &mut batch)
+                .map_err(SnapshotError::rows(source.path()))?;
             if bucket == Bucket::Key && !value.is_empty() {
                 key_bytes += (key.len() + value.len()) as u64;
             }
             bytes += key.len() + value.len() + size_of::<StateOp>();
             if bytes >= IMPORT_BATCH_BYTES {
-                state.write(&batch).map_err(BackupError::from)?;
+                state.write(&batch)?;
                 batch.ops.clear();
                 bytes = 0;
             }
@@ -187,7 +191,7 @@ pub(super) fn import_into(state: &Arc<State>, source: &Source) -> Result<ImportS
     }
     if importer.consistent_index == 0 && importer.rows > 0 {
         let message = "it does not say which entry of the log it is at".to_owned();
-        return Err(BackupError::rows(source.path())(ExchangeError::Unknown(message)));
+        return Err(SnapshotError::rows(source.path())(ExchangeError::Unknown(message)).into());
     }
     let wal = EtcdWal::open(wal, importer.consistent_index)?;
     let torn = wal.torn().map(|(path, offset)| format!("{} at {offset}", path.display()));

@@ -4,7 +4,9 @@
 //! only a log that is at least as up to date as its own, and the new cluster needs a majority that
 //! accepted the same data, because its id follows from the data.
 
-use super::{BackupError, HashCheck, Import, Source};
+use kijabi_snapshot::HashCheck;
+
+use super::{BackupError, Import, Source};
 use crate::config::Config;
 
 /// Opens and locks the etcd member in the data directory, if `source` may replace it.

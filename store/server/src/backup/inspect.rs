@@ -9,6 +9,7 @@ use kijabi_disk::snapshot::StateHome;
 use kijabi_machine::exchange::{Bucket, ExchangeError};
 use kijabi_machine::state::{StateView as _, Table};
 use kijabi_proto::mvccpb::KeyValue;
+use kijabi_snapshot::SnapshotError;
 use prost::Message as _;
 
 use super::restore::MEMBER_DIR;
@@ -41,7 +42,7 @@ pub fn keys<T>(
         }
         ControlFlow::Continue(())
     })?;
-    failure.map_or(Ok(keys), |failure| Err(BackupError::rows(data_dir)(failure)))
+    failure.map_or(Ok(keys), |failure| Err(SnapshotError::rows(data_dir)(failure).into()))
 }
 
 impl Source {

@@ -1,12 +1,10 @@
 //! Backup and restore: `kijabi backup`, `import` and `export`, and the file that the `Snapshot` RPC
 //! sends.
-//!
-//! A snapshot file is an etcd database followed by its SHA-256, so etcd's tools and ours can
-//! restore each other's. It never contains Raft state.
 
 pub(crate) mod etcd_data;
 pub(crate) mod etcd_members;
 mod export;
+mod file_hash;
 mod import;
 mod in_place;
 mod inspect;
@@ -16,9 +14,6 @@ mod replay;
 mod replay_auth;
 mod restore;
 mod salvage;
-mod save;
-mod snapshot_file;
-mod status;
 mod stopped;
 pub(crate) mod takeover;
 mod uncertain;
@@ -26,26 +21,23 @@ mod uncertain;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use kijabi_disk::bbolt::BboltError;
 use kijabi_disk::etcd_wal::EtcdWalError;
 use kijabi_disk::fault::Fault;
 use kijabi_disk::lock::DataDirError;
 use kijabi_disk::wal::WalError;
-use kijabi_machine::exchange::ExchangeError;
 use kijabi_machine::state::StateError;
+use kijabi_snapshot::SnapshotError;
 
 pub(crate) use export::{Export, WriteError, write_database};
+pub use file_hash::{FileHash, hash_file};
 pub use import::{Import, Source};
 pub use inspect::keys;
 pub use offline::export;
 pub(crate) use restore::{MEMBER_DIR, STAGING};
 pub use restore::{NewMember, Restored};
 pub use salvage::{Salvaged, salvage};
-pub use save::{Saved, download, save};
-pub use snapshot_file::{HashCheck, SnapshotFile};
-pub use status::{FileHash, FileStatus};
 
-/// Why saving, reading or restoring a backup failed.
+/// Why an export, an import or a restore failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// An I/O error.
@@ -56,33 +48,9 @@ pub enum BackupError {
         /// The cause.
         source: io::Error,
     },
-    /// A file is not a valid bbolt database.
-    #[error("{}: {source}", path.display())]
-    Database {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: BboltError,
-    },
-    /// A database does not have etcd's schema.
-    #[error("{}: {source}", path.display())]
-    Rows {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: ExchangeError,
-    },
-    /// The snapshot has no hash; the message is etcd's.
-    #[error("snapshot missing hash but --skip-hash-check=false")]
-    NoHash,
-    /// The snapshot's hash does not match; the message is etcd's.
-    #[error("expected sha256 {expected}, got {found}")]
-    WrongHash {
-        /// The hash at the end of the file.
-        expected: String,
-        /// The computed hash.
-        found: String,
-    },
+    /// A snapshot file or an etcd database cannot be read.
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
     /// The data directory is not empty; the message is etcd's.
     #[error("data-dir {0:?} not empty or could not be read")]
     DataDirTaken(PathBuf),
@@ -107,9 +75,6 @@ pub enum BackupError {
     /// An etcd member's WAL cannot be read.
     #[error("etcd's log: {0}")]
     EtcdWal(#[from] EtcdWalError),
-    /// A member was unreachable, or returned an error.
-    #[error(transparent)]
-    Member(#[from] kijabi_store_client::Error),
 }
 
 impl From<Fault> for BackupError {
@@ -121,13 +86,5 @@ impl From<Fault> for BackupError {
 impl BackupError {
     fn io(path: &Path) -> impl FnOnce(io::Error) -> Self + '_ {
         move |source| Self::Io { path: path.to_owned(), source }
-    }
-
-    fn database(path: &Path) -> impl FnOnce(BboltError) -> Self + '_ {
-        move |source| Self::Database { path: path.to_owned(), source }
-    }
-
-    fn rows(path: &Path) -> impl FnOnce(ExchangeError) -> Self + '_ {
-        move |source| Self::Rows { path: path.to_owned(), source }
     }
 }

@@ -3,19 +3,16 @@
 //! The member's state is not modified: the rest of the log is applied to a temporary, hard-linked
 //! copy.
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kijabi_disk::snapshot::StateHome;
 use kijabi_disk::state::State;
 use kijabi_files::Partial;
+use kijabi_snapshot::{Saved, seal};
 
-use super::export::Database;
-use super::save::{Saved, finish};
-use super::snapshot_file::sha256_prefix;
 use super::stopped::{Replayed, StoppedMember};
-use super::{BackupError, HashCheck, write_database};
+use super::{BackupError, write_database};
 
 /// Writes a snapshot of the stopped member in `data_dir` to the file `to`. Logs a warning if other
 /// members may have more.
@@ -55,9 +52,6 @@ pub(super) fn save(state: &State, to: &Path) -> Result<Saved, BackupError> {
     let file = partial.file().try_clone().map_err(BackupError::io(path))?;
     let written = write_database(state, file, path);
     let written = written.map_err(|error| std::io::Error::other(error.to_string()));
-    let Database { mut file, bytes, .. } = written.map_err(BackupError::io(path))?;
-    let hash = sha256_prefix(&mut file, bytes);
-    hash.and_then(|hash| file.write_all(&hash)).map_err(BackupError::io(path))?;
-    // The hash was just read back from this file.
-    finish(partial, bytes, HashCheck::Skipped, to)
+    let bytes = written.map_err(BackupError::io(path))?.bytes;
+    Ok(seal(partial, bytes, to)?)
 }

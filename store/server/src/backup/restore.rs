@@ -18,10 +18,11 @@ use kijabi_disk::wal::{Wal, WalOptions};
 use kijabi_machine::exchange::{Bucket, FirstMember, Seed, row_crc};
 use kijabi_machine::state::{StateBatch, StateView as _, Table};
 use kijabi_machine::{Machine, Settings};
+use kijabi_snapshot::{HashCheck, SnapshotFile};
 
 use super::import::import_into;
 use super::origin::{LogReport, RESTORED_FILE};
-use super::{BackupError, HashCheck, SnapshotFile, Source, in_place, takeover};
+use super::{BackupError, Source, in_place, takeover};
 use crate::base::history_id::Lineage;
 use crate::base::identity::{self, Identity};
 use crate::base::ids::{MemberId, Term};
@@ -219,7 +220,8 @@ impl NewMember {
                 )
             });
             // A wrong hash explains any other failure.
-            join(&mut checking).transpose().and(restored)
+            join(&mut checking).transpose()?;
+            restored
         })
     }
 

@@ -22,11 +22,12 @@ use kijabi_proto::command::command::Request;
 use kijabi_proto::command::{Batch, Command};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::mvccpb::KeyValue;
+use kijabi_snapshot::Saved;
 use prost::Message as _;
 
 use super::stopped::StoppedMember;
 use super::uncertain::UncertainKeys;
-use super::{BackupError, Saved, offline};
+use super::{BackupError, offline};
 use crate::base::storage_health::IO_ERROR_TIMEOUTS;
 use crate::config::Config;
 use crate::store::files::{FilesError, MemberFiles};

@@ -10,11 +10,12 @@ use kijabi_disk::etcd_wal::{self, EtcdWalError};
 use kijabi_disk::state::State;
 use kijabi_disk::vfs::{RealVfs, Vfs as _};
 use kijabi_disk::wal;
+use kijabi_snapshot::HashCheck;
 
 use super::etcd_members::{self, Members};
 use super::origin::LogReport;
 use super::restore::{Bootstrap, MEMBER_DIR, RevisionBump, STAGING, build};
-use super::{BackupError, HashCheck, Import, Restored, Source};
+use super::{BackupError, Import, Restored, Source};
 use crate::base::history_id::{HistoryId, Lineage, Origin};
 use crate::base::identity::{self, Identity};
 use crate::base::ids::{MemberId, Term};

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use kijabi_proto::etcdserverpb::HashKvResponse;
 use kijabi_server::Member;
-use kijabi_server::backup::{self, HashCheck, Import, NewMember, Saved};
+use kijabi_server::backup::{Import, NewMember};
 use kijabi_server::config::TlsFiles;
+use kijabi_snapshot::{HashCheck, Saved};
 use kijabi_store_client::{Client, StoreFlags};
 
 use crate::fixture::{self, Fixture, PASSWORD, log_in};
@@ -27,7 +28,7 @@ fn endpoint(url: &str, user: Option<&str>) -> StoreFlags {
 
 async fn save(from: &StoreFlags, to: &Path) -> Result<Saved, String> {
     let member = Client::new(from.clone()).any().await.map_err(|error| error.to_string())?;
-    backup::save(&member, to).await.map_err(|error| error.to_string())
+    kijabi_snapshot::save(&member, to).await.map_err(|error| error.to_string())
 }
 
 async fn hash_of(member: &StoreFlags) -> HashKvResponse {

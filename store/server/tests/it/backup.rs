@@ -6,10 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use etcd_client::{Client, DeleteOptions, GetOptions, PutOptions, WatchOptions};
-use kijabi_server::backup::{
-    BackupError, HashCheck, Import, NewMember, Restored, Saved, SnapshotFile, export, save,
-};
+use kijabi_server::backup::{BackupError, Import, NewMember, Restored, export, hash_file};
 use kijabi_server::{Config, Member};
+use kijabi_snapshot::{HashCheck, Saved, SnapshotFile, save};
 use kijabi_store_client::{Connection, StoreFlags};
 
 fn config(data_dir: &Path) -> Config {
@@ -90,7 +89,7 @@ async fn restored_member_has_all_data_and_new_ids() {
     let file = dir.path().join("backup");
     let snapshot = SnapshotFile::open(&file, HashCheck::Required).unwrap();
     assert_eq!(snapshot.status().unwrap(), saved.status);
-    assert_eq!(snapshot.hash_kv(0).unwrap().hash, hash.hash);
+    assert_eq!(hash_file(snapshot, 0).unwrap().hash, hash.hash);
     // Later writes are not in the snapshot.
     client.put("late", "x", None).await.unwrap();
     member.shutdown().await;
@@ -216,7 +215,7 @@ async fn an_export_of_a_stopped_member_is_its_last_snapshot() {
     let exported = export(&old, None, &dir.path().join("export")).unwrap();
     let hash = |name: &str| {
         let file = SnapshotFile::open(&dir.path().join(name), HashCheck::Required).unwrap();
-        file.hash_kv(0).unwrap()
+        hash_file(file, 0).unwrap()
     };
     assert_eq!(hash("export"), hash("backup"));
     assert_eq!(exported.status.revision, saved.status.revision);

@@ -14,7 +14,8 @@ use std::process::Command;
 
 use http::HeaderValue;
 use kijabi_server::Member;
-use kijabi_server::backup::{HashCheck, Import, NewMember};
+use kijabi_server::backup::{Import, NewMember};
+use kijabi_snapshot::HashCheck;
 use serde_json::{Value, json};
 use web::{config, post, post_json, read, send};
 

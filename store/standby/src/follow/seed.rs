@@ -12,8 +12,8 @@ use kijabi_machine::exchange::{Bucket, Taking};
 use kijabi_machine::state::StateBatch;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{self as pb, Install, Part, Position, Stage};
-use kijabi_server::backup::{self, SnapshotFile};
 use kijabi_server::standby::Replica;
+use kijabi_snapshot::SnapshotFile;
 use kijabi_store_base::limits::{BATCH_BYTES_MAX, SNAPSHOT_DISK_RESERVE_BYTES};
 use kijabi_store_client::Connection;
 use prost::Message as _;
@@ -131,7 +131,7 @@ impl Download {
         let path = directory.path().join("snapshot");
         let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
         let file = file.map_err(|error| Error::Transient(error.to_string()))?;
-        let file = backup::download(link, &file, &path, bytes_max).await?;
+        let file = kijabi_snapshot::download(link, &file, &path, bytes_max).await?;
         Ok(Self { file, _directory: directory })
     }
 

@@ -6,7 +6,8 @@ use std::process::Command;
 use etcd_client::CompactionOptions;
 use kijabi_proto::mvccpb::KeyValue;
 use kijabi_proto::standby::promote_request::Step;
-use kijabi_server::backup::{HashCheck, Import, NewMember};
+use kijabi_server::backup::{Import, NewMember};
+use kijabi_snapshot::HashCheck;
 use kijabi_standby::State;
 use prost::Message as _;
 

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use kijabi_faults::schedule::File;
-use kijabi_server::backup::{self, HashCheck, Import};
+use kijabi_server::backup::{self, Import};
+use kijabi_snapshot::HashCheck;
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 

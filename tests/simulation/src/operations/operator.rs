@@ -4,7 +4,8 @@ use std::path::Path;
 
 use kijabi_faults::Members as _;
 use kijabi_proto::etcdserverpb as pb;
-use kijabi_server::backup::{self, HashCheck, Import, NewMember};
+use kijabi_server::backup::{self, Import, NewMember};
+use kijabi_snapshot::HashCheck;
 use kijabi_store_client::StoreFlags;
 
 use super::session::{Attempt, ROOT, Session};
@@ -46,8 +47,9 @@ impl Run<'_> {
             dial_timeout: Some(RETRY),
             ..StoreFlags::default()
         });
-        let save =
-            async |_: &Self| Ok(backup::save(&client.any().await?, Path::new(BACKUP)).await?);
+        let save = async |_: &Self| {
+            Ok(kijabi_snapshot::save(&client.any().await?, Path::new(BACKUP)).await?)
+        };
         self.demand("the backup", save).await;
         self.saved = self.ledger.clone();
     }

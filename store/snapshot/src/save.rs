@@ -4,6 +4,7 @@
 //! The stream's last blob is the SHA-256 of the others; a stream that ends without it is truncated.
 
 use std::fs::File;
+use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
@@ -11,8 +12,8 @@ use kijabi_common::tasks;
 use kijabi_files::Partial;
 use kijabi_store_client::{Connection, Error as ClientError};
 
-use super::snapshot_file::{HASH_BYTES, SECTOR_BYTES};
-use super::{BackupError, FileStatus, HashCheck, SnapshotFile};
+use super::file::{HASH_BYTES, SECTOR_BYTES, sha256_prefix};
+use super::{FileStatus, HashCheck, SnapshotError, SnapshotFile};
 
 /// A snapshot that was saved.
 #[derive(Clone, Debug, serde::Serialize)]
@@ -25,8 +26,8 @@ pub struct Saved {
 }
 
 /// Atomically saves a member's snapshot to the file `to`. It may be cancelled.
-pub async fn save(member: &Connection, to: &Path) -> Result<Saved, BackupError> {
-    let partial = Partial::private(to).map_err(BackupError::io(to))?;
+pub async fn save(member: &Connection, to: &Path) -> Result<Saved, SnapshotError> {
+    let partial = Partial::private(to).map_err(SnapshotError::io(to))?;
     let bytes = receive(member, partial.file(), u64::MAX).await?;
     finish(partial, bytes, HashCheck::Required, to)
 }
@@ -53,14 +54,23 @@ async fn receive(member: &Connection, file: &File, bytes_max: u64) -> Result<u64
     whole.ok_or_else(|| ClientError::failed(&member.url, "the snapshot ended too early"))
 }
 
+/// Appends the hash to a database of `bytes` that was written here, and gives the file its name.
+pub fn seal(partial: Partial, bytes: u64, to: &Path) -> Result<Saved, SnapshotError> {
+    let mut file = partial.file();
+    let appended = sha256_prefix(file, bytes).and_then(|hash| file.write_all(hash.as_ref()));
+    appended.map_err(SnapshotError::io(partial.path()))?;
+    // The hash was just read back from this file.
+    finish(partial, bytes, HashCheck::Skipped, to)
+}
+
 /// Verifies a file whose hash follows its first `bytes`, and gives it its name.
-pub(super) fn finish(
+fn finish(
     partial: Partial,
     bytes: u64,
     check: HashCheck,
     to: &Path,
-) -> Result<Saved, BackupError> {
-    let to_error = BackupError::io;
+) -> Result<Saved, SnapshotError> {
+    let to_error = SnapshotError::io;
     let mut hash = [0; HASH_BYTES as usize];
     partial.file().read_exact_at(&mut hash, bytes).map_err(to_error(partial.path()))?;
     let status = SnapshotFile::open(partial.path(), check)?.status()?;
