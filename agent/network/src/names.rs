@@ -49,7 +49,7 @@ impl Names {
     }
 
     /// The directory in which the host-local plugin records assigned addresses.
-    pub fn cni_ipam(&self) -> PathBuf {
+    pub(crate) fn cni_ipam(&self) -> PathBuf {
         self.dir.join("ipam")
     }
 }

@@ -157,7 +157,7 @@ pub trait ObjectSource: Send + Sync + 'static {
 
 /// The real API.
 #[derive(Clone)]
-pub struct Kube {
+pub(crate) struct Kube {
     client: kube::Client,
     services: Arc<Cache<Service>>,
     status_writes: Arc<StatusQueue>,
@@ -166,7 +166,7 @@ pub struct Kube {
 
 impl Kube {
     /// Services come from the cache; all other objects are read on demand.
-    pub fn new(client: kube::Client, services: Arc<Cache<Service>>) -> Self {
+    pub(crate) fn new(client: kube::Client, services: Arc<Cache<Service>>) -> Self {
         Self::for_nodes(1, client, services)
     }
 

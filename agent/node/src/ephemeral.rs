@@ -9,7 +9,7 @@ fn all(pod: &Pod) -> &[EphemeralContainer] {
 }
 
 /// The pod's ephemeral containers.
-pub fn ephemeral_containers(pod: &Pod) -> Vec<ApiContainer> {
+pub(crate) fn ephemeral_containers(pod: &Pod) -> Vec<ApiContainer> {
     all(pod).iter().cloned().map(plain).collect()
 }
 

@@ -31,7 +31,7 @@ impl Recorder {
     }
 
     /// Records an event about one of its containers.
-    pub fn container(
+    pub(crate) fn container(
         &self,
         pod: &Pod,
         container: &str,

@@ -9,15 +9,15 @@ use tokio::sync::Notify;
 
 /// A request to kill a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Order {
+pub(crate) struct Order {
     /// The reason in the pod's status.
-    pub reason: &'static str,
+    pub(crate) reason: &'static str,
     /// The message in the pod's status.
-    pub message: String,
+    pub(crate) message: String,
     /// Whether the pod gets the `DisruptionTarget` condition.
-    pub is_disruption: bool,
+    pub(crate) is_disruption: bool,
     /// The grace period.
-    pub grace: Duration,
+    pub(crate) grace: Duration,
 }
 
 /// A worker's wake-up signal and its pending request.

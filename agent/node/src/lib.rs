@@ -17,7 +17,7 @@ mod devices;
 mod digest;
 mod downward;
 mod dra;
-pub mod ephemeral;
+pub(crate) mod ephemeral;
 mod error;
 pub mod events;
 pub mod eviction;

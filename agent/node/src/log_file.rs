@@ -32,9 +32,9 @@ pub struct LogOptions {
     /// From this time on.
     pub since: Option<Timestamp>,
     /// Begin each line with its time.
-    pub timestamps: bool,
+    pub(crate) timestamps: bool,
     /// Stop after so many bytes.
-    pub limit_bytes: Option<u64>,
+    pub(crate) limit_bytes: Option<u64>,
     /// Only this stream: `stdout` or `stderr`.
     pub stream: Option<String>,
 }

@@ -16,7 +16,7 @@ pub struct Paths {
     /// CNI configuration, one file.
     pub cni_conf: PathBuf,
     /// host-local's record of given addresses.
-    pub cni_ipam: PathBuf,
+    pub(crate) cni_ipam: PathBuf,
     /// Registries' `hosts.toml`, for the user to fill.
     pub certs: PathBuf,
     /// Volumes, hosts files and termination messages, by pod uid.
@@ -62,27 +62,27 @@ impl Paths {
     }
 
     /// The Linux bridge that joins this node's pods.
-    pub fn bridge(&self) -> String {
+    pub(crate) fn bridge(&self) -> String {
         self.network().bridge()
     }
 
     /// The tunnel to nodes on other networks.
-    pub fn tunnel(&self) -> String {
+    pub(crate) fn tunnel(&self) -> String {
         self.network().tunnel()
     }
 
     /// The device with the addresses of load balancers.
-    pub fn balancers(&self) -> String {
+    pub(crate) fn balancers(&self) -> String {
         self.network().balancers()
     }
 
     /// The nft table with this node's masquerading rule.
-    pub fn nft_table(&self) -> String {
+    pub(crate) fn nft_table(&self) -> String {
         self.network().nft_table()
     }
 
     /// The cgroup that holds all pods of this node, as an absolute cgroup path.
-    pub fn cgroup(&self) -> String {
+    pub(crate) fn cgroup(&self) -> String {
         format!("/kijabi-{}", self.id)
     }
 }

@@ -56,7 +56,7 @@ pub(crate) fn grace_of(pod: &Pod) -> Duration {
 }
 
 /// The names of the ConfigMaps and Secrets a container's environment refers to.
-pub fn references(wanted: &Container) -> (BTreeSet<String>, BTreeSet<String>) {
+pub(crate) fn references(wanted: &Container) -> (BTreeSet<String>, BTreeSet<String>) {
     let (mut config_maps, mut secrets) = (BTreeSet::new(), BTreeSet::new());
     for from in wanted.env_from.iter().flatten() {
         config_maps.extend(from.config_map_ref.as_ref().map(|it| it.name.clone()));

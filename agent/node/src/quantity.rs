@@ -5,7 +5,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kijabi_model::quantity::Quantity as Amount;
 
 /// The value in thousandths, rounded up: CPU.
-pub fn milli(quantity: &Quantity) -> Option<i64> {
+pub(crate) fn milli(quantity: &Quantity) -> Option<i64> {
     parse(quantity).map(Amount::milli)
 }
 
@@ -15,7 +15,7 @@ pub fn units(quantity: &Quantity) -> Option<i64> {
 }
 
 /// Bytes in canonical binary notation, such as `2Mi`.
-pub fn binary(mut bytes: i64) -> String {
+pub(crate) fn binary(mut bytes: i64) -> String {
     let mut step = 0;
     while bytes != 0 && bytes % 1_024 == 0 && step < 4 {
         bytes /= 1_024;

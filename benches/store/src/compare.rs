@@ -30,16 +30,16 @@ pub struct Compare {
     pub each: Duration,
     /// Largest number of keys in the memory and recovery measurements.
     #[arg(long, default_value_t = 1_000_000)]
-    pub keys_max: u64,
+    pub(crate) keys_max: u64,
     /// Size of the store that is read while most of it is on disk, in GiB.
     #[arg(long, default_value_t = 3)]
-    pub store_gib: u64,
+    pub(crate) store_gib: u64,
     /// Limit on the clients of each load; results with different limits are not comparable.
     #[arg(long, default_value_t = 8_000)]
-    pub clients_max: usize,
+    pub(crate) clients_max: usize,
     /// Largest number of connections.
     #[arg(long, default_value_t = 1_000)]
-    pub conns_max: usize,
+    pub(crate) conns_max: usize,
     /// Only loads whose name contains this; may be given more than once.
     #[arg(long)]
     pub only: Vec<String>,

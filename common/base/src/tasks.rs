@@ -158,7 +158,7 @@ where
 }
 
 /// The maximum number of concurrent maintenance threads.
-pub const UPKEEP_THREADS_MAX: usize = 4;
+pub(crate) const UPKEEP_THREADS_MAX: usize = 4;
 
 static UPKEEP: Semaphore = Semaphore::const_new(UPKEEP_THREADS_MAX);
 

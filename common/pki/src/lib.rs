@@ -257,7 +257,7 @@ impl Pki {
     }
 
     /// Where kubeconfigs send clients.
-    pub fn server_url(&self) -> String {
+    pub(crate) fn server_url(&self) -> String {
         self.url(self.options.client_address)
     }
 

@@ -25,9 +25,9 @@ use crate::time::now_micro;
 /// How long a Lease stays valid without renewal.
 pub const LEASE_DURATION: Duration = Duration::from_secs(15);
 /// The deadline for all attempts at one renewal.
-pub const RENEW_DEADLINE: Duration = Duration::from_secs(10);
+pub(crate) const RENEW_DEADLINE: Duration = Duration::from_secs(10);
 /// The wait between two attempts.
-pub const RETRY_PERIOD: Duration = Duration::from_secs(2);
+pub(crate) const RETRY_PERIOD: Duration = Duration::from_secs(2);
 /// How long to keep trying to release the Lease. The API endpoint may be failing over, as when this
 /// machine's own API server is shutting down.
 const RELEASE_MAX: Duration = Duration::from_secs(3);

@@ -20,7 +20,7 @@ pub struct Check<'a> {
     filters: Vec<Box<dyn Filter>>,
     eligible: Passed,
     /// A PreFilter failure: why the pod is unschedulable on every node.
-    pub barred: Option<String>,
+    pub(crate) barred: Option<String>,
     promised: BTreeMap<Slot, Vec<Arc<PodInfo>>>,
 }
 

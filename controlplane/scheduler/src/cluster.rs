@@ -54,7 +54,7 @@ pub struct Cluster {
     /// ResourceClaims, devices and their classes.
     pub devices: Devices,
     /// Where the next search for nodes begins, so that all nodes get their turn.
-    pub next_start: usize,
+    pub(crate) next_start: usize,
 }
 
 impl std::fmt::Debug for Cluster {
@@ -217,7 +217,7 @@ impl Cluster {
     }
 
     /// All nodes that have pods or a Node object.
-    pub fn slots(&self) -> impl Iterator<Item = Slot> + '_ {
+    pub(crate) fn slots(&self) -> impl Iterator<Item = Slot> + '_ {
         self.by_name.values().copied()
     }
 

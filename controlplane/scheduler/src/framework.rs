@@ -163,7 +163,7 @@ pub struct Refusal {
     /// Its reason.
     pub reason: Reason,
     /// Whether preemption could help.
-    pub resolvable: bool,
+    pub(crate) resolvable: bool,
 }
 
 impl Refusal {

@@ -31,13 +31,13 @@ pub struct Node {
     /// Whether it is cordoned.
     pub unschedulable: bool,
     /// The features that it declares.
-    pub features: Vec<String>,
+    pub(crate) features: Vec<String>,
     /// `status.allocatable`.
     pub allocatable: Resources,
     /// The total requests of its pods.
     pub requested: Resources,
     /// The total for scoring, with defaults for missing requests.
-    pub scored: Resources,
+    pub(crate) scored: Resources,
     /// Host ports in use.
     pub ports: Vec<HostPort>,
     /// Its pods by uid.

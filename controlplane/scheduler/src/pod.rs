@@ -43,11 +43,11 @@ pub struct HostPort {
 
 /// A preferred node affinity term.
 #[derive(Clone, Debug)]
-pub struct Preference {
+pub(crate) struct Preference {
     /// 1 to 100.
-    pub weight: i64,
+    pub(crate) weight: i64,
     /// Which nodes.
-    pub term: Term,
+    pub(crate) term: Term,
 }
 
 /// A claim that a pod uses.
@@ -63,19 +63,19 @@ pub struct ClaimUse {
 #[derive(Clone, Debug)]
 pub struct Spread {
     /// `maxSkew`.
-    pub max_skew: i64,
+    pub(crate) max_skew: i64,
     /// The node label whose values are the domains.
-    pub topology_key: String,
+    pub(crate) topology_key: String,
     /// Whether an uneven placement is refused (`DoNotSchedule`) or only scored worse.
     pub hard: bool,
     /// The pods that count.
     pub selector: Selector,
     /// Fewer domains than this count as a minimum of zero.
-    pub min_domains: i64,
+    pub(crate) min_domains: i64,
     /// Count only nodes that the pod's affinity and node selector admit.
-    pub honor_affinity: bool,
+    pub(crate) honor_affinity: bool,
     /// Count only nodes whose taints the pod tolerates.
-    pub honor_taints: bool,
+    pub(crate) honor_taints: bool,
 }
 
 /// The scheduler's parsed form of a pod.
@@ -86,7 +86,7 @@ pub struct PodInfo {
     /// Its UID.
     pub uid: String,
     /// The profile that schedules it.
-    pub profile: Arc<Profile>,
+    pub(crate) profile: Arc<Profile>,
     /// The images it needs.
     pub images: Vec<String>,
     /// Its labels.
@@ -100,19 +100,19 @@ pub struct PodInfo {
     /// Its effective resource requests.
     pub requests: Resources,
     /// Its requests for scoring, with defaults for missing ones.
-    pub scored: Resources,
+    pub(crate) scored: Resources,
     /// Its host ports.
-    pub host_ports: Vec<HostPort>,
+    pub(crate) host_ports: Vec<HostPort>,
     /// Taints it tolerates.
     pub tolerations: Vec<Toleration>,
     /// `spec.nodeSelector`.
     pub node_labels: Labels,
     /// The node affinity it requires.
-    pub required_nodes: Option<NodeSelector>,
+    pub(crate) required_nodes: Option<NodeSelector>,
     /// The nodes it prefers.
-    pub preferred_nodes: Vec<Preference>,
+    pub(crate) preferred_nodes: Vec<Preference>,
     /// Its own spread constraints.
-    pub spreads: Vec<Spread>,
+    pub(crate) spreads: Vec<Spread>,
     /// `spec.nodeName`.
     pub node_name: Option<String>,
     /// The ReplicaSet or similar that owns it: kind and name.
@@ -122,17 +122,17 @@ pub struct PodInfo {
     /// Whether it is a preemption victim.
     pub preempted: bool,
     /// Whether it may preempt pods of lower priority.
-    pub preempts: bool,
+    pub(crate) preempts: bool,
     /// `status.nominatedNodeName`.
     pub nominated: Option<String>,
     /// Whether scheduling gates hold it back.
-    pub gated: bool,
+    pub(crate) gated: bool,
     /// The claims it uses.
     pub claims: Vec<ClaimUse>,
     /// The ResourceClaims it uses.
     pub resource_claims: Vec<ClaimName>,
     /// The features that its node must declare.
-    pub features: Vec<&'static str>,
+    pub(crate) features: Vec<&'static str>,
     /// Extended resource requests, which DRA may have to provide.
     pub(crate) extended: Box<[resources::ExtendedRequest]>,
     /// Whether its status names a claim for those.

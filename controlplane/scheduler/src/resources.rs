@@ -19,11 +19,11 @@ type Amounts = BTreeMap<String, Quantity>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resources {
     /// CPU in millicores.
-    pub cpu_millis: i64,
+    pub(crate) cpu_millis: i64,
     /// Bytes of memory.
-    pub memory_bytes: i64,
+    pub(crate) memory_bytes: i64,
     /// Bytes of ephemeral storage.
-    pub ephemeral_bytes: i64,
+    pub(crate) ephemeral_bytes: i64,
     /// Pods (only nodes have this).
     pub pods: i64,
     /// All others by name: extended resources and huge pages. Sorted by name.

@@ -36,7 +36,7 @@ pub enum Invariant {
 
 impl Invariant {
     /// Whether a violation stops the member.
-    pub fn is_fatal(self) -> bool {
+    pub(crate) fn is_fatal(self) -> bool {
         matches!(self, Self::Wal1 | Self::Wal2 | Self::Apply1)
     }
 }
@@ -82,7 +82,7 @@ pub fn report(invariant: &dyn std::fmt::Debug, detail: std::fmt::Arguments<'_>) 
 }
 
 /// Exit code of a member that stopped itself over a fatal invariant (`EX_SOFTWARE`).
-pub const EXIT_INVARIANT: i32 = 70;
+pub(crate) const EXIT_INVARIANT: i32 = 70;
 
 /// Checks an invariant of the catalogue: `check!(Rev1, next == prev + 1, "prev={prev}")`.
 #[macro_export]

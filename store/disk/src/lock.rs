@@ -92,7 +92,7 @@ pub fn warn_if_exposed(path: &Path) -> Result<(), DataDirError> {
 }
 
 /// Rejects a group- or world-writable directory. A missing directory passes.
-pub fn check_private(path: &Path) -> Result<(), DataDirError> {
+pub(crate) fn check_private(path: &Path) -> Result<(), DataDirError> {
     let mode = match std::fs::metadata(path) {
         Ok(metadata) => metadata.permissions().mode() & 0o777,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

@@ -34,7 +34,7 @@ use crate::runtime::{Runtime, Version};
 use crate::stats::Stats;
 
 /// Most simulated nodes in one process.
-pub const NODES_MAX: u32 = 10_000;
+pub(crate) const NODES_MAX: u32 = 10_000;
 
 /// Concurrent registrations. Without a limit, each node would open a connection and all heartbeats
 /// would coincide.

@@ -24,7 +24,7 @@ const SECRETS_MAX: usize = 100;
 /// The fields of `KubeletConfiguration` that say which images are checked.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-pub struct Verification {
+pub(crate) struct Verification {
     #[serde(rename = "imagePullCredentialsVerificationPolicy")]
     policy: Policy,
     /// Repositories, or prefixes of them that end in `/*`.

@@ -76,7 +76,7 @@ pub struct Spec {
     /// Ports the image says it serves, as `8080/tcp`.
     pub exposed_ports: Vec<String>,
     /// Working directory.
-    pub working_dir: Option<String>,
+    pub(crate) working_dir: Option<String>,
 }
 
 /// Builds the image: the bytes of a tar that [`import::import`] and `ctr images import` take.
@@ -127,7 +127,7 @@ pub fn build(spec: &Spec) -> std::io::Result<Vec<u8>> {
 }
 
 /// The digest of the manifest inside an archive made by [`build`]: what a pull by digest names.
-pub fn manifest_digest(archive: &[u8]) -> Option<String> {
+pub(crate) fn manifest_digest(archive: &[u8]) -> Option<String> {
     let mut tar = tar::Archive::new(archive);
     for entry in tar.entries().ok()? {
         let entry = entry.ok()?;
@@ -193,7 +193,7 @@ pub(crate) fn write_private(file: &std::path::Path, bytes: &[u8]) -> std::io::Re
 }
 
 /// The processor's name as OCI and Kubernetes spell it.
-pub fn architecture() -> &'static str {
+pub(crate) fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",

@@ -45,7 +45,7 @@ pub fn normalize(image: &str) -> Option<String> {
 }
 
 /// The tag of a name, if it has one.
-pub fn tag(name: &str) -> Option<&str> {
+pub(crate) fn tag(name: &str) -> Option<&str> {
     let name = name.split('@').next().unwrap_or(name);
     let (before, after) = name.rsplit_once(':')?;
     (!after.contains('/') && !before.is_empty()).then_some(after)
@@ -58,7 +58,7 @@ pub fn repository(name: &str) -> &str {
 }
 
 /// Whether a pod that sets no pull policy gets `Always`: tag `latest`, or none, and no digest.
-pub fn pulls_always_by_default(image: &str) -> bool {
+pub(crate) fn pulls_always_by_default(image: &str) -> bool {
     !image.contains('@') && tag(image).is_none_or(|tag| tag == "latest")
 }
 

@@ -15,21 +15,21 @@ pub struct Machine {
     /// CPUs.
     pub cpus: u64,
     /// Bytes of memory.
-    pub memory_bytes: u64,
+    pub(crate) memory_bytes: u64,
     /// Bytes of the file system under the data directory.
-    pub disk_bytes: u64,
+    pub(crate) disk_bytes: u64,
     /// Bytes of preallocated huge pages, by page size in bytes.
-    pub huge_pages: BTreeMap<u64, u64>,
+    pub(crate) huge_pages: BTreeMap<u64, u64>,
     /// Kernel release.
     pub kernel: String,
     /// `PRETTY_NAME` of os-release.
-    pub os_image: String,
+    pub(crate) os_image: String,
     /// /etc/machine-id.
-    pub machine_id: String,
+    pub(crate) machine_id: String,
     /// DMI product uuid, or the machine id.
-    pub system_uuid: String,
+    pub(crate) system_uuid: String,
     /// The kernel's boot id.
-    pub boot_id: String,
+    pub(crate) boot_id: String,
 }
 
 impl Machine {

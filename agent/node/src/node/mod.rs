@@ -37,22 +37,22 @@ const RUNTIME_DOWN_MAX: Duration = Duration::from_secs(30);
 const RUNTIME_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// One node's heartbeat.
-pub struct Heartbeat {
+pub(crate) struct Heartbeat {
     /// The API.
-    pub client: kube::Client,
+    pub(crate) client: kube::Client,
     /// The static inputs of the Node object.
-    pub facts: Facts,
+    pub(crate) facts: Facts,
     /// The runtime whose health decides whether the node is ready.
-    pub runtime: Arc<dyn Runtime>,
+    pub(crate) runtime: Arc<dyn Runtime>,
     /// The directory whose file system is watched for space; none for a simulated node.
-    pub data: Option<PathBuf>,
+    pub(crate) data: Option<PathBuf>,
     /// Settings, devices and shutdown state of the machine.
-    pub host: Arc<Host>,
+    pub(crate) host: Arc<Host>,
 }
 
 impl Heartbeat {
     /// Registers the Node, or takes over the one of this name. Tries until it works.
-    pub async fn register(&self) -> Node {
+    pub(crate) async fn register(&self) -> Node {
         loop {
             match self.try_register().await {
                 Ok(node) => return node,
@@ -89,7 +89,7 @@ impl Heartbeat {
     }
 
     /// Keeps status and Lease until `shutdown`.
-    pub async fn run(&self, shutdown: Shutdown) {
+    pub(crate) async fn run(&self, shutdown: Shutdown) {
         tokio::select! {
             () = shutdown.wait() => {}
             () = self.keep_status() => {}

@@ -30,41 +30,41 @@ const PRESSURE_TRANSITION: Duration = Duration::from_secs(300);
 #[serde(default, rename_all = "camelCase")]
 pub struct Settings {
     /// Maximum number of pods.
-    pub max_pods: Option<u32>,
+    pub(crate) max_pods: Option<u32>,
     /// Maximum number of processes and threads per pod; negative for no limit.
-    pub pod_pids_limit: Option<i64>,
+    pub(crate) pod_pids_limit: Option<i64>,
     /// Directory of static pod manifests.
-    pub static_pod_path: Option<PathBuf>,
+    pub(crate) static_pod_path: Option<PathBuf>,
     /// Sysctls that pods may set besides the safe ones; a trailing `*` matches any suffix.
-    pub allowed_unsafe_sysctls: Vec<String>,
+    pub(crate) allowed_unsafe_sysctls: Vec<String>,
     /// Whether containers without a seccomp profile get `RuntimeDefault`.
-    pub seccomp_default: bool,
+    pub(crate) seccomp_default: bool,
     /// Whether an OOM kill on cgroup v2 takes one process instead of the whole container.
     #[serde(rename = "singleProcessOOMKill")]
-    pub single_process_oom_kill: bool,
+    pub(crate) single_process_oom_kill: bool,
     /// Resources withheld from pods for the operating system.
-    pub system_reserved: BTreeMap<String, Quantity>,
+    pub(crate) system_reserved: BTreeMap<String, Quantity>,
     /// Resources withheld from pods for Kijabi and the container runtime.
-    pub kube_reserved: BTreeMap<String, Quantity>,
+    pub(crate) kube_reserved: BTreeMap<String, Quantity>,
     /// Hard eviction thresholds by signal, each a quantity or a percentage.
-    pub eviction_hard: BTreeMap<String, String>,
+    pub(crate) eviction_hard: BTreeMap<String, String>,
     /// How long a pressure is reported after the shortage was last seen.
     #[serde(with = "go_duration")]
     pub(crate) eviction_pressure_transition_period: Duration,
     /// When unused images are removed.
     #[serde(flatten)]
-    pub image_gc: ImageGc,
+    pub(crate) image_gc: ImageGc,
     /// Which images on the node need a pod's own login.
     #[serde(flatten)]
-    pub image_verification: crate::image::access::Verification,
+    pub(crate) image_verification: crate::image::access::Verification,
     /// How long a machine shutdown is delayed for pods to terminate; zero disables the feature.
     #[serde(with = "go_duration")]
-    pub shutdown_grace_period: Duration,
+    pub(crate) shutdown_grace_period: Duration,
     /// The part of that period that is reserved for critical pods.
     #[serde(with = "go_duration")]
-    pub shutdown_grace_period_critical_pods: Duration,
+    pub(crate) shutdown_grace_period_critical_pods: Duration,
     /// Tuning of the restart back-off (KEP-5593).
-    pub crash_loop_back_off: CrashLoopBackOff,
+    pub(crate) crash_loop_back_off: CrashLoopBackOff,
     /// The resolver file of pods and of the cluster DNS. If empty, pods inherit nothing.
     pub(crate) resolv_conf: Option<PathBuf>,
     container_log_max_size: Option<Quantity>,
@@ -78,16 +78,16 @@ pub struct Settings {
 /// Image garbage collection, with the kubelet's defaults.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 #[serde(default)]
-pub struct ImageGc {
+pub(crate) struct ImageGc {
     /// The disk usage in percent from which images are removed; 100 turns that off.
     #[serde(rename = "imageGCHighThresholdPercent")]
-    pub high_percent: u64,
+    pub(crate) high_percent: u64,
     /// The disk usage in percent at which their removal stops.
     #[serde(rename = "imageGCLowThresholdPercent")]
-    pub low_percent: u64,
+    pub(crate) low_percent: u64,
     /// How long an image is kept at least after it was last used or first seen.
     #[serde(rename = "imageMinimumGCAge", with = "go_duration")]
-    pub minimum_age: Duration,
+    pub(crate) minimum_age: Duration,
 }
 
 impl Default for ImageGc {
@@ -99,10 +99,10 @@ impl Default for ImageGc {
 /// The `crashLoopBackOff` section.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct CrashLoopBackOff {
+pub(crate) struct CrashLoopBackOff {
     /// The longest wait before a container is restarted, from 1 to 300 seconds.
     #[serde(with = "go_duration")]
-    pub max_container_restart_period: Duration,
+    pub(crate) max_container_restart_period: Duration,
 }
 
 impl Default for CrashLoopBackOff {

@@ -51,7 +51,7 @@ pub struct Facts {
 }
 
 /// The Node to be created if there is none.
-pub fn registration(facts: &Facts) -> Node {
+pub(crate) fn registration(facts: &Facts) -> Node {
     let cidrs: Option<Vec<_>> =
         facts.pod_cidr.as_ref().map(|it| it.split(',').map(str::to_owned).collect());
     Node {
@@ -135,7 +135,10 @@ pub fn status(
 
 /// Makes the extended resources that others added to the Node's capacity allocatable.
 /// Returns the allocatable resources that have no capacity any more.
-pub fn adopt_extended_resources(current: &NodeStatus, status: &mut NodeStatus) -> Vec<String> {
+pub(crate) fn adopt_extended_resources(
+    current: &NodeStatus,
+    status: &mut NodeStatus,
+) -> Vec<String> {
     let allocatable = status.allocatable.get_or_insert_default();
     for (name, amount) in current.capacity.iter().flatten() {
         allocatable.entry(name.clone()).or_insert_with(|| amount.clone());
@@ -304,7 +307,7 @@ fn conditions(
 }
 
 /// Whether two statuses differ in more than heartbeat times.
-pub fn differs(a: &NodeStatus, b: &NodeStatus) -> bool {
+pub(crate) fn differs(a: &NodeStatus, b: &NodeStatus) -> bool {
     let without_heartbeats = |status: &NodeStatus| {
         let mut status = status.clone();
         for condition in status.conditions.iter_mut().flatten() {
@@ -316,7 +319,7 @@ pub fn differs(a: &NodeStatus, b: &NodeStatus) -> bool {
 }
 
 /// The pressure conditions that have just become true.
-pub fn new_pressures<'a>(
+pub(crate) fn new_pressures<'a>(
     before: &'a [NodeCondition],
     status: &'a NodeStatus,
 ) -> impl Iterator<Item = &'a str> {
@@ -328,7 +331,7 @@ pub fn new_pressures<'a>(
 
 /// Whether another writer has changed the conditions, as the node lifecycle controller does after
 /// missed heartbeats.
-pub fn contradicts(api: &[NodeCondition], status: &NodeStatus) -> bool {
+pub(crate) fn contradicts(api: &[NodeCondition], status: &NodeStatus) -> bool {
     status
         .conditions
         .iter()

@@ -25,7 +25,7 @@ pub struct Backoff {
 
 impl Backoff {
     /// The time left to wait after a failure at `failed_at`, if any.
-    pub fn remaining(&self, failed_at: Millis, now: Millis) -> Option<Duration> {
+    pub(crate) fn remaining(&self, failed_at: Millis, now: Millis) -> Option<Duration> {
         let (wait, _) = self.current.filter(|(_, set)| !expired(*set, failed_at))?;
         let end = failed_at + wait.as_millis() as i64;
         left(end, now).filter(|_| failed_at <= now)
@@ -37,12 +37,12 @@ impl Backoff {
     }
 
     /// Shortens the present wait to at most `max`.
-    pub fn cap(&mut self, max: Duration) {
+    pub(crate) fn cap(&mut self, max: Duration) {
         self.current = self.current.map(|(wait, set)| (wait.min(max), set));
     }
 
     /// Records a retry after a failure at `failed_at`.
-    pub fn tried(&mut self, failed_at: Millis, now: Millis) {
+    pub(crate) fn tried(&mut self, failed_at: Millis, now: Millis) {
         let wait = match self.current.filter(|(_, set)| !expired(*set, failed_at)) {
             Some((wait, _)) => WAITS.after(wait),
             None => BACKOFF_FIRST,

@@ -15,7 +15,7 @@ use kijabi_common::ip::host_port;
 use super::PodError;
 use crate::downward::{self, DownwardContext};
 use crate::limits::ENV_BYTES_MAX;
-pub use crate::pod_spec::references;
+pub(crate) use crate::pod_spec::references;
 
 /// The reason for anything wrong with a container's configuration.
 const CONFIG_ERROR: &str = "CreateContainerConfigError";

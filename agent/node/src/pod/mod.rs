@@ -52,7 +52,7 @@ use kijabi_network::policies::Isolation;
 use self::backoff::{Backoff, Millis};
 pub use self::dispatch::run;
 pub(crate) use self::dispatch::run_gated;
-pub use self::resize::Actuated;
+pub(crate) use self::resize::Actuated;
 use crate::api::ObjectSource;
 use crate::downward::DownwardContext;
 use crate::events::Recorder;
@@ -81,7 +81,7 @@ pub struct Waiting {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Failure {
     /// When to try again.
-    pub retry_at: Millis,
+    pub(crate) retry_at: Millis,
     /// What its status shows until then.
     pub held: Waiting,
 }
@@ -94,16 +94,16 @@ pub struct ProbeState {
     /// The readiness probe succeeds.
     pub ready: bool,
     /// The startup probe has reached its failure threshold.
-    pub startup_failed: bool,
+    pub(crate) startup_failed: bool,
     /// The liveness probe has reached its failure threshold.
-    pub liveness_failed: bool,
+    pub(crate) liveness_failed: bool,
 }
 
 /// A worker's in-memory state, which neither the API nor the runtime has.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Local {
     /// The resources in force, by container id.
-    pub actuated: BTreeMap<String, Actuated>,
+    pub(crate) actuated: BTreeMap<String, Actuated>,
     /// Restart back-offs, by container name.
     pub restarts: BTreeMap<String, Backoff>,
     /// Containers that could not be started, by name.
@@ -111,13 +111,13 @@ pub struct Local {
     /// Pull back-offs, by image.
     pub pulls: BTreeMap<String, Backoff>,
     /// When to try for a sandbox again.
-    pub sandbox_retry_at: Millis,
+    pub(crate) sandbox_retry_at: Millis,
     /// Probe results, by container ID.
     pub probes: BTreeMap<String, ProbeState>,
     /// The IDs of containers that are restarted whatever their exit code.
-    pub to_restart: BTreeSet<String>,
+    pub(crate) to_restart: BTreeSet<String>,
     /// What `recursiveReadOnly: IfPossible` comes to, once that is known.
-    pub recursive_read_only: Option<bool>,
+    pub(crate) recursive_read_only: Option<bool>,
 }
 
 impl Local {
@@ -151,7 +151,7 @@ impl Local {
     }
 
     /// Whether this run of a container counts as started.
-    pub fn is_started(&self, wanted: &ApiContainer, id: &str) -> bool {
+    pub(crate) fn is_started(&self, wanted: &ApiContainer, id: &str) -> bool {
         wanted.startup_probe.is_none() || self.probes.get(id).is_some_and(|it| it.started)
     }
 
@@ -249,16 +249,16 @@ impl Shared {
 /// Why something could not be done for a pod. Shown to the user as it is.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub struct PodError {
+pub(crate) struct PodError {
     /// The reason for the status, such as `CreateContainerConfigError`.
-    pub reason: &'static str,
+    pub(crate) reason: &'static str,
     /// The message for users.
-    pub message: String,
+    pub(crate) message: String,
 }
 
 impl PodError {
     /// An error with this reason and message.
-    pub fn new(reason: &'static str, message: impl Into<String>) -> Self {
+    pub(crate) fn new(reason: &'static str, message: impl Into<String>) -> Self {
         Self { reason, message: message.into() }
     }
 }

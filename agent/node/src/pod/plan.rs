@@ -18,7 +18,7 @@ use crate::pod_spec::{app_containers, init_containers, is_sidecar};
 use crate::runtime::{Container, Observed, RunState, Sandbox};
 
 /// The annotation with the hash of a container's spec.
-pub const HASH: &str = "io.kubernetes.container.hash";
+pub(crate) const HASH: &str = "io.kubernetes.container.hash";
 
 /// One action on the runtime.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ pub struct Plan {
     /// Containers that wait for their back-off, with what their status shows.
     pub held: BTreeMap<String, Waiting>,
     /// The earliest end of a back-off.
-    pub wake: Option<Duration>,
+    pub(crate) wake: Option<Duration>,
     /// The pod has reached `Succeeded` or `Failed`.
     pub finished: bool,
 }
@@ -110,7 +110,7 @@ pub(super) fn restarts_unhealthy(pod: &Pod, wanted: &ApiContainer) -> bool {
 
 /// A restart policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Policy {
+pub(crate) enum Policy {
     /// Always.
     Always,
     /// If it failed.
@@ -121,14 +121,14 @@ pub enum Policy {
 
 impl Policy {
     /// The pod's policy.
-    pub fn of(pod: &Pod) -> Self {
+    pub(crate) fn of(pod: &Pod) -> Self {
         let name = pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
         Self::named(name.unwrap_or_default())
     }
 
     /// Whether a container with this exit code is restarted: by its own rules, then its own policy,
     /// then the pod's.
-    pub fn restarts_container(self, wanted: &ApiContainer, exit_code: i32) -> bool {
+    pub(crate) fn restarts_container(self, wanted: &ApiContainer, exit_code: i32) -> bool {
         let rules = wanted.restart_policy_rules.iter().flatten();
         let applies = rules.filter(|rule| rule.action == "Restart").any(|rule| {
             rule.exit_codes.as_ref().is_some_and(|codes| {
@@ -149,7 +149,7 @@ impl Policy {
     }
 
     /// Whether a container with this exit code is restarted.
-    pub fn restarts(self, exit_code: i32) -> bool {
+    pub(crate) fn restarts(self, exit_code: i32) -> bool {
         match self {
             Self::Always => true,
             Self::OnFailure => exit_code != 0,
@@ -159,7 +159,7 @@ impl Policy {
 }
 
 /// Whether a container whose run ended with this code is started again.
-pub fn runs_again(pod: &Pod, wanted: &ApiContainer, exit_code: i32) -> bool {
+pub(crate) fn runs_again(pod: &Pod, wanted: &ApiContainer, exit_code: i32) -> bool {
     let is_init = init_containers(pod).iter().any(|it| it.name == wanted.name);
     // An init container that did its work is done.
     let is_done = is_init && !is_sidecar(wanted) && exit_code == 0;
@@ -183,7 +183,7 @@ pub fn plan(view: View<'_>) -> Plan {
 }
 
 /// The sandbox the pod runs in, if it is up and has an address.
-pub fn current_sandbox(view: View<'_>) -> Option<&Sandbox> {
+pub(crate) fn current_sandbox(view: View<'_>) -> Option<&Sandbox> {
     let host_network =
         view.pod.spec.as_ref().and_then(|spec| spec.host_network).unwrap_or_default();
     let newest = view.observed.sandboxes.first()?;
@@ -359,7 +359,7 @@ fn reason_to_kill(view: View<'_>, wanted: &ApiContainer, latest: &Container) -> 
 }
 
 /// Hashes the name and the image, the only mutable field that requires a new container.
-pub fn hash_of(wanted: &ApiContainer) -> String {
+pub(crate) fn hash_of(wanted: &ApiContainer) -> String {
     let image = wanted.image.as_deref().unwrap_or_default();
     crate::digest::hex_sha256(format!("{}\0{image}", wanted.name).as_bytes())[..16].to_owned()
 }
@@ -403,7 +403,7 @@ fn start(
 }
 
 /// `name_namespace(uid)`, the kubelet's way to name a pod in messages.
-pub fn pod_id(pod: &Pod) -> String {
+pub(crate) fn pod_id(pod: &Pod) -> String {
     format!(
         "{}_{}({})",
         pod.metadata.name.as_deref().unwrap_or_default(),

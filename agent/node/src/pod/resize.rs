@@ -23,7 +23,7 @@ use crate::time;
 
 /// The resources that one run of a container has in force.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Actuated {
+pub(crate) struct Actuated {
     declared: ResourceRequirements,
     /// Request and effective limit, which may come from the pod level.
     cpu: (Option<i64>, Option<i64>),

@@ -39,7 +39,7 @@ pub struct Context<'a> {
 }
 
 /// The pod's status as it is now.
-pub fn compute(view: View<'_>, context: Context<'_>) -> PodStatus {
+pub(crate) fn compute(view: View<'_>, context: Context<'_>) -> PodStatus {
     compute_after(Reported::of(view.pod, None), view, context)
 }
 
@@ -93,7 +93,7 @@ pub(super) fn compute_after(
 }
 
 /// The status of a pod that failed admission.
-pub fn rejected(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> PodStatus {
+pub(crate) fn rejected(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> PodStatus {
     let before = pod.status.clone().unwrap_or_default();
     PodStatus {
         phase: Some("Failed".to_owned()),

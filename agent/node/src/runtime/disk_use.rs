@@ -6,7 +6,7 @@ pub struct DiskUse {
     /// Bytes.
     pub bytes: u64,
     /// Files and directories.
-    pub inodes: u64,
+    pub(crate) inodes: u64,
 }
 
 impl std::ops::Add for DiskUse {

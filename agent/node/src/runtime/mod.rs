@@ -22,13 +22,13 @@ pub use self::spec::*;
 /// Label keys under which pods and containers are found again after a restart of the agent.
 pub mod label {
     /// The pod's name.
-    pub const POD_NAME: &str = "io.kubernetes.pod.name";
+    pub(crate) const POD_NAME: &str = "io.kubernetes.pod.name";
     /// The pod's namespace.
     pub const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
     /// The pod's uid.
-    pub const POD_UID: &str = "io.kubernetes.pod.uid";
+    pub(crate) const POD_UID: &str = "io.kubernetes.pod.uid";
     /// The container's name.
-    pub const CONTAINER_NAME: &str = "io.kubernetes.container.name";
+    pub(crate) const CONTAINER_NAME: &str = "io.kubernetes.container.name";
 }
 
 /// A failed runtime call.
@@ -57,7 +57,7 @@ impl RuntimeError {
     }
 
     /// Whether the thing asked for does not exist (any more).
-    pub fn is_not_found(&self) -> bool {
+    pub(crate) fn is_not_found(&self) -> bool {
         matches!(self, Self::Refused { code: "NotFound", .. })
     }
 }
@@ -87,18 +87,18 @@ pub struct Health {
 #[derive(Clone, Debug, Default)]
 pub struct Features {
     /// By runtime handler; the default handler has an empty name.
-    pub handlers: BTreeMap<String, HandlerFeatures>,
+    pub(crate) handlers: BTreeMap<String, HandlerFeatures>,
     /// `supplementalGroupsPolicy: Strict`.
-    pub strict_groups: bool,
+    pub(crate) strict_groups: bool,
 }
 
 /// The optional features of one runtime handler.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct HandlerFeatures {
+pub(crate) struct HandlerFeatures {
     /// `hostUsers: false`.
-    pub user_namespaces: bool,
+    pub(crate) user_namespaces: bool,
     /// `recursiveReadOnly` mounts.
-    pub recursive_read_only: bool,
+    pub(crate) recursive_read_only: bool,
 }
 
 /// A pod as the runtime knows it, without what only `observe` tells.
@@ -116,14 +116,14 @@ pub struct PodRecord {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observed {
     /// Sandboxes: normally one.
-    pub sandboxes: Vec<Sandbox>,
+    pub(crate) sandboxes: Vec<Sandbox>,
     /// Containers, dead ones included.
     pub containers: Vec<Container>,
 }
 
 impl Observed {
     /// The newest container of this name.
-    pub fn latest(&self, name: &str) -> Option<&Container> {
+    pub(crate) fn latest(&self, name: &str) -> Option<&Container> {
         self.containers.iter().find(|container| container.name == name)
     }
 
@@ -142,17 +142,17 @@ impl Observed {
 
 /// A pod's sandbox.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sandbox {
+pub(crate) struct Sandbox {
     /// The runtime's id.
-    pub id: String,
+    pub(crate) id: String,
     /// How many sandboxes the pod had before.
-    pub attempt: u32,
+    pub(crate) attempt: u32,
     /// Whether it is up.
-    pub ready: bool,
+    pub(crate) ready: bool,
     /// Nanoseconds since the epoch.
-    pub created_at: i64,
+    pub(crate) created_at: i64,
     /// The pod's addresses; empty with host networking, and in lists.
-    pub ips: Vec<String>,
+    pub(crate) ips: Vec<String>,
 }
 
 /// A container's state.
@@ -175,7 +175,7 @@ pub struct Container {
     /// The runtime's id.
     pub id: String,
     /// The sandbox it is in.
-    pub sandbox: String,
+    pub(crate) sandbox: String,
     /// Its name in the pod.
     pub name: String,
     /// How many runs there were before: the restart count.
@@ -183,13 +183,13 @@ pub struct Container {
     /// Its state.
     pub state: RunState,
     /// Nanoseconds since the epoch.
-    pub created_at: i64,
+    pub(crate) created_at: i64,
     /// Nanoseconds since the epoch; 0: not started.
-    pub started_at: i64,
+    pub(crate) started_at: i64,
     /// Nanoseconds since the epoch; 0: not ended.
-    pub finished_at: i64,
+    pub(crate) finished_at: i64,
     /// Its exit code.
-    pub exit_code: i32,
+    pub(crate) exit_code: i32,
     /// Why it exited: `Completed`, `Error` or `OOMKilled`.
     pub reason: String,
     /// The runtime's message, if any.
@@ -197,7 +197,7 @@ pub struct Container {
     /// The image as the pod named it.
     pub image: String,
     /// The image's digest reference.
-    pub image_id: String,
+    pub(crate) image_id: String,
     /// The annotations set at creation.
     pub annotations: BTreeMap<String, String>,
 }
@@ -218,7 +218,7 @@ pub struct Image {
     /// The user name it runs as, if it names one.
     pub user: String,
     /// Whether the runtime needs it itself.
-    pub is_pinned: bool,
+    pub(crate) is_pinned: bool,
 }
 
 /// Credentials for a registry.
@@ -233,9 +233,9 @@ pub struct Auth {
     /// The registry.
     pub server: String,
     /// OAuth2 identity token.
-    pub identity_token: String,
+    pub(crate) identity_token: String,
     /// OAuth2 registry token.
-    pub registry_token: String,
+    pub(crate) registry_token: String,
 }
 
 /// The result of `ExecSync`.

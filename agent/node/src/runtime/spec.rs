@@ -8,7 +8,7 @@ pub struct Dns {
     /// `nameserver` lines.
     pub servers: Vec<String>,
     /// The `search` line.
-    pub searches: Vec<String>,
+    pub(crate) searches: Vec<String>,
     /// The `options` line.
     pub options: Vec<String>,
 }
@@ -19,29 +19,29 @@ pub struct PortMapping {
     /// `TCP`, `UDP` or `SCTP`.
     pub protocol: String,
     /// In the pod.
-    pub container_port: i32,
+    pub(crate) container_port: i32,
     /// On the host.
     pub host_port: i32,
     /// On this address of the host, or all.
-    pub host_ip: String,
+    pub(crate) host_ip: String,
 }
 
 /// User and group IDs in the user namespace of a pod.
-pub const USER_NAMESPACE_IDS: u32 = 65_536;
+pub(crate) const USER_NAMESPACE_IDS: u32 = 65_536;
 
 /// What a pod shares with the host, or its containers among each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sharing {
+pub(crate) struct Sharing {
     /// The host's network.
-    pub host_network: bool,
+    pub(crate) host_network: bool,
     /// The host's processes.
-    pub host_pid: bool,
+    pub(crate) host_pid: bool,
     /// The host's IPC.
-    pub host_ipc: bool,
+    pub(crate) host_ipc: bool,
     /// One process namespace for all containers of the pod.
-    pub pod_pid: bool,
+    pub(crate) pod_pid: bool,
     /// The host ID that root maps to, if the pod has a user namespace.
-    pub user_namespace: Option<u32>,
+    pub(crate) user_namespace: Option<u32>,
 }
 
 /// The configuration of a sandbox.
@@ -58,7 +58,7 @@ pub struct SandboxSpec {
     /// Hostname in the pod.
     pub hostname: String,
     /// Directory of the pod's logs.
-    pub log_dir: String,
+    pub(crate) log_dir: String,
     /// resolv.conf.
     pub dns: Option<Dns>,
     /// Host ports.
@@ -70,11 +70,11 @@ pub struct SandboxSpec {
     /// The pod's cgroup.
     pub cgroup: String,
     /// Namespaces.
-    pub sharing: Sharing,
+    pub(crate) sharing: Sharing,
     /// User of the sandbox process.
-    pub run_as_user: Option<i64>,
+    pub(crate) run_as_user: Option<i64>,
     /// Group of the sandbox process.
-    pub run_as_group: Option<i64>,
+    pub(crate) run_as_group: Option<i64>,
     /// Supplemental groups.
     pub groups: Vec<i64>,
     /// Kernel parameters.
@@ -84,12 +84,12 @@ pub struct SandboxSpec {
     /// The runtime handler; empty for the default.
     pub handler: String,
     /// The pod overhead of its RuntimeClass.
-    pub overhead: Option<Resources>,
+    pub(crate) overhead: Option<Resources>,
 }
 
 /// Mount propagation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Propagation {
+pub(crate) enum Propagation {
     /// Not at all.
     #[default]
     Private,
@@ -107,11 +107,11 @@ pub struct Mount {
     /// Which path of the host.
     pub host: String,
     /// Not writable.
-    pub readonly: bool,
+    pub(crate) readonly: bool,
     /// Mounts below it are not writable either.
-    pub recursive_read_only: bool,
+    pub(crate) recursive_read_only: bool,
     /// Propagation of mounts below it.
-    pub propagation: Propagation,
+    pub(crate) propagation: Propagation,
 }
 
 /// A device node of the host, exposed in a container.
@@ -129,15 +129,15 @@ pub struct Device {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Resources {
     /// CFS weight.
-    pub cpu_shares: i64,
+    pub(crate) cpu_shares: i64,
     /// CFS quota in µs per period; 0: none.
-    pub cpu_quota: i64,
+    pub(crate) cpu_quota: i64,
     /// CFS period in µs.
-    pub cpu_period: i64,
+    pub(crate) cpu_period: i64,
     /// Bytes; 0: no limit.
-    pub memory_bytes: i64,
+    pub(crate) memory_bytes: i64,
     /// The OOM killer's score adjustment.
-    pub oom_score_adj: i64,
+    pub(crate) oom_score_adj: i64,
 }
 
 /// A seccomp or AppArmor profile.
@@ -158,31 +158,31 @@ pub struct Security {
     /// All of the host's devices and capabilities.
     pub privileged: bool,
     /// User.
-    pub run_as_user: Option<i64>,
+    pub(crate) run_as_user: Option<i64>,
     /// User by name, if there is no number.
-    pub run_as_username: String,
+    pub(crate) run_as_username: String,
     /// Group.
-    pub run_as_group: Option<i64>,
+    pub(crate) run_as_group: Option<i64>,
     /// Supplemental groups.
     pub groups: Vec<i64>,
     /// Capabilities added.
-    pub caps_add: Vec<String>,
+    pub(crate) caps_add: Vec<String>,
     /// Capabilities taken away.
-    pub caps_drop: Vec<String>,
+    pub(crate) caps_drop: Vec<String>,
     /// Root file system not writable.
-    pub readonly_rootfs: bool,
+    pub(crate) readonly_rootfs: bool,
     /// No way to gain privileges.
-    pub no_new_privs: bool,
+    pub(crate) no_new_privs: bool,
     /// System-call filter.
     pub seccomp: Profile,
     /// AppArmor profile; `None` leaves the choice to the runtime.
-    pub apparmor: Option<Profile>,
+    pub(crate) apparmor: Option<Profile>,
     /// SELinux user, role, type and level.
     pub selinux: Option<[String; 4]>,
     /// Whether the groups that the image gives the user are left out.
-    pub strict_groups: bool,
+    pub(crate) strict_groups: bool,
     /// `procMount: Unmasked`.
-    pub unmasked_proc: bool,
+    pub(crate) unmasked_proc: bool,
 }
 
 /// The configuration of a container.
@@ -195,25 +195,25 @@ pub struct ContainerSpec {
     /// The image's id in the runtime's store.
     pub image: String,
     /// The image as the pod names it.
-    pub user_image: String,
+    pub(crate) user_image: String,
     /// Replaces the image's entrypoint, unless empty.
     pub command: Vec<String>,
     /// Replaces the image's arguments, unless empty.
     pub args: Vec<String>,
     /// Working directory; empty: the image's.
-    pub working_dir: String,
+    pub(crate) working_dir: String,
     /// Environment, in order.
     pub env: Vec<(String, String)>,
     /// Mounts.
-    pub mounts: Vec<Mount>,
+    pub(crate) mounts: Vec<Mount>,
     /// Device nodes.
     pub devices: Vec<Device>,
     /// Fully qualified names of CDI devices.
-    pub cdi_devices: Vec<String>,
+    pub(crate) cdi_devices: Vec<String>,
     /// Further cgroup v2 files and their values.
-    pub cgroup_files: Vec<(String, String)>,
+    pub(crate) cgroup_files: Vec<(String, String)>,
     /// Limits in bytes by huge page size (`2MB`).
-    pub huge_pages: BTreeMap<String, i64>,
+    pub(crate) huge_pages: BTreeMap<String, i64>,
     /// Labels.
     pub labels: BTreeMap<String, String>,
     /// Annotations.
@@ -223,15 +223,15 @@ pub struct ContainerSpec {
     /// Keep standard input open.
     pub stdin: bool,
     /// Close it after the first attach.
-    pub stdin_once: bool,
+    pub(crate) stdin_once: bool,
     /// A terminal.
-    pub tty: bool,
+    pub(crate) tty: bool,
     /// Limits.
     pub resources: Resources,
     /// Privileges.
     pub security: Security,
     /// Namespaces, the sandbox's.
-    pub sharing: Sharing,
+    pub(crate) sharing: Sharing,
     /// The id of the container whose processes it sees; empty for its own.
-    pub processes_of: String,
+    pub(crate) processes_of: String,
 }

@@ -38,5 +38,5 @@ pub struct Streams {
     /// Standard error; with a terminal it is part of the output.
     pub stderr: bool,
     /// Whether to allocate a terminal.
-    pub tty: bool,
+    pub(crate) tty: bool,
 }

@@ -56,7 +56,7 @@ const STATUS_TRUSTED_FOR: std::time::Duration = std::time::Duration::from_secs(3
 type Body = BoxBody<Bytes, Infallible>;
 
 /// A server that listens but does not serve yet: its port goes into the Node first.
-pub struct Bound {
+pub(crate) struct Bound {
     listener: TcpListener,
     acceptor: tokio_rustls::TlsAcceptor,
     address: SocketAddr,
@@ -66,7 +66,7 @@ pub struct Bound {
 
 impl Bound {
     /// Reads the certificates and starts to listen.
-    pub async fn bind(config: &ServerConfig) -> Result<Self, Error> {
+    pub(crate) async fn bind(config: &ServerConfig) -> Result<Self, Error> {
         let acceptor = tls::acceptor(config)?;
         let failed = |error: std::io::Error| Error::Server(format!("{}: {error}", config.bind));
         let listener = kijabi_net::listen::tcp(config.bind).await.map_err(failed)?;
@@ -75,7 +75,7 @@ impl Bound {
     }
 
     /// Has the API server behind `client` authenticate tokens and authorize requests.
-    pub fn delegating(self, client: kube::Client) -> Self {
+    pub(crate) fn delegating(self, client: kube::Client) -> Self {
         Self { api: Some(client), ..self }
     }
 
@@ -84,12 +84,12 @@ impl Bound {
     }
 
     /// Where it listens.
-    pub fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
     /// Serves until `shutdown`.
-    pub async fn serve(self, shared: Arc<Shared>, shutdown: Shutdown) {
+    pub(crate) async fn serve(self, shared: Arc<Shared>, shutdown: Shutdown) {
         let auth = Arc::new(Auth::new(self.api, shared.node.name.clone()));
         let slots = Slots::new();
         loop {

@@ -14,48 +14,48 @@ const NO_LIMIT_V1: u64 = 1 << 62;
 
 /// What a cgroup and all below it have used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
+pub(crate) struct Usage {
     /// Nanoseconds of CPU since the group was made.
-    pub cpu_nanos: u64,
+    pub(crate) cpu_nanos: u64,
     /// User time.
-    pub cpu_user_nanos: u64,
+    pub(crate) cpu_user_nanos: u64,
     /// System time.
-    pub cpu_system_nanos: u64,
+    pub(crate) cpu_system_nanos: u64,
     /// Periods of the CPU quota in which the group ran.
-    pub periods: u64,
+    pub(crate) periods: u64,
     /// Periods in which it was throttled.
-    pub throttled_periods: u64,
+    pub(crate) throttled_periods: u64,
     /// The total time throttled.
-    pub throttled_nanos: u64,
+    pub(crate) throttled_nanos: u64,
     /// Bytes of memory, including the page cache.
-    pub memory_bytes: u64,
+    pub(crate) memory_bytes: u64,
     /// The working set: memory that is not easily reclaimed.
-    pub working_set_bytes: u64,
+    pub(crate) working_set_bytes: u64,
     /// Anonymous memory.
-    pub rss_bytes: u64,
+    pub(crate) rss_bytes: u64,
     /// The page cache.
-    pub cache_bytes: u64,
+    pub(crate) cache_bytes: u64,
     /// Mapped files.
-    pub mapped_bytes: u64,
+    pub(crate) mapped_bytes: u64,
     /// Bytes that were swapped out.
-    pub swap_bytes: u64,
+    pub(crate) swap_bytes: u64,
     /// The most memory that the group may have, if there is a limit.
-    pub memory_limit: Option<u64>,
+    pub(crate) memory_limit: Option<u64>,
     /// Page faults.
-    pub page_faults: u64,
+    pub(crate) page_faults: u64,
     /// Page faults for which a disk was read.
-    pub major_page_faults: u64,
+    pub(crate) major_page_faults: u64,
     /// Processes and threads.
-    pub tasks: u64,
+    pub(crate) tasks: u64,
     /// OOM kills.
-    pub oom_kills: u64,
+    pub(crate) oom_kills: u64,
     /// Pressure stall information.
     pub(super) pressure: Pressure,
 }
 
 /// The cgroups of this machine.
 #[derive(Clone, Debug)]
-pub struct Groups {
+pub(crate) struct Groups {
     root: PathBuf,
     unified: bool,
 }
@@ -68,12 +68,12 @@ impl Default for Groups {
 
 impl Groups {
     /// The cgroups that are mounted at `root`.
-    pub fn at(root: &Path) -> Self {
+    pub(crate) fn at(root: &Path) -> Self {
         Self { root: root.to_owned(), unified: root.join("cgroup.controllers").exists() }
     }
 
     /// What a group has used. None if there is no such group.
-    pub fn usage(&self, group: &str) -> Option<Usage> {
+    pub(crate) fn usage(&self, group: &str) -> Option<Usage> {
         let group = group.trim_start_matches('/');
         if self.unified { self.usage_v2(group) } else { self.usage_v1(group) }
     }
@@ -91,7 +91,7 @@ impl Groups {
     }
 
     /// A process of a group.
-    pub fn process(&self, group: &str) -> Option<u32> {
+    pub(crate) fn process(&self, group: &str) -> Option<u32> {
         let dir = if self.unified { self.root.clone() } else { self.root.join("memory") };
         let file = dir.join(group.trim_start_matches('/')).join("cgroup.procs");
         std::fs::read_to_string(file).ok()?.lines().next()?.parse().ok()

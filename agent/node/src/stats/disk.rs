@@ -15,24 +15,24 @@ const BLOCK: u64 = 512;
 
 /// What one pod has written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PodDisk {
+pub(crate) struct PodDisk {
     /// To its emptyDir volumes on the disk, by name.
-    pub volumes: BTreeMap<String, DiskUse>,
+    pub(crate) volumes: BTreeMap<String, DiskUse>,
     /// To its logs, by container.
-    pub logs: BTreeMap<String, DiskUse>,
+    pub(crate) logs: BTreeMap<String, DiskUse>,
     /// To the containers' own file systems, by container.
-    pub written: BTreeMap<String, DiskUse>,
+    pub(crate) written: BTreeMap<String, DiskUse>,
 }
 
 impl PodDisk {
     /// All of it.
-    pub fn total(&self) -> DiskUse {
+    pub(crate) fn total(&self) -> DiskUse {
         let all = self.volumes.values().chain(self.logs.values()).chain(self.written.values());
         all.copied().sum()
     }
 
     /// What one container has written outside of volumes.
-    pub fn of_container(&self, name: &str) -> DiskUse {
+    pub(crate) fn of_container(&self, name: &str) -> DiskUse {
         [&self.logs, &self.written].into_iter().filter_map(|them| them.get(name)).copied().sum()
     }
 }

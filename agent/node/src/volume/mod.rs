@@ -18,9 +18,9 @@ mod mounted;
 pub(crate) mod nested;
 mod owners;
 mod ownership;
-pub mod payload;
+pub(crate) mod payload;
 mod sized;
-pub mod sub_path;
+pub(crate) mod sub_path;
 mod tokens;
 pub(crate) mod trash;
 mod trust_bundles;
@@ -72,15 +72,15 @@ pub struct Volumes {
 /// Why a volume could not be set up.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("MountVolume.SetUp failed for volume {volume:?} : {message}")]
-pub struct VolumeError {
+pub(crate) struct VolumeError {
     /// The volume's name in the pod.
-    pub volume: String,
+    pub(crate) volume: String,
     /// What went wrong.
-    pub message: String,
+    pub(crate) message: String,
 }
 
 /// Where each volume of a pod is on the host, by its name.
-pub type Places = BTreeMap<String, PathBuf>;
+pub(crate) type Places = BTreeMap<String, PathBuf>;
 
 impl Volumes {
     /// The volumes of the agent of `node` with these paths. CSI drivers find theirs below `kubelet_dir`.
@@ -100,7 +100,7 @@ impl Volumes {
     }
 
     /// Registers CSI drivers as they come and go; with a client, the node's CSINode names them.
-    pub fn follow_drivers(
+    pub(crate) fn follow_drivers(
         &self,
         client: Option<kube::Client>,
         shutdown: Shutdown,
@@ -155,17 +155,17 @@ impl Volumes {
     }
 
     /// The directory of a pod.
-    pub fn pod_folder(&self, uid: &str) -> PathBuf {
+    pub(crate) fn pod_folder(&self, uid: &str) -> PathBuf {
         pod_dirs::resolve(&self.pods.join(uid))
     }
 
     /// The directory of a pod's logs.
-    pub fn log_folder(&self, namespace: &str, name: &str, uid: &str) -> PathBuf {
+    pub(crate) fn log_folder(&self, namespace: &str, name: &str, uid: &str) -> PathBuf {
         self.logs.join(format!("{namespace}_{name}_{uid}"))
     }
 
     /// The pods that have a directory.
-    pub fn uids(&self) -> Vec<String> {
+    pub(crate) fn uids(&self) -> Vec<String> {
         let entries = std::fs::read_dir(&self.pods).into_iter().flatten().flatten();
         entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
     }
@@ -301,7 +301,7 @@ impl Volumes {
     }
 
     /// Unmounts and deletes everything of a pod but its logs.
-    pub async fn tear_down(&self, uid: &str) -> Result<(), String> {
+    pub(crate) async fn tear_down(&self, uid: &str) -> Result<(), String> {
         let began = kijabi_common::clock::now();
         let removed = self.remove_all(uid).await;
         self.claims.inventory.torn_down(uid, removed.is_ok(), began.elapsed());
@@ -324,7 +324,7 @@ impl Volumes {
     }
 
     /// Deletes a pod's logs.
-    pub fn remove_logs(&self, namespace: &str, name: &str, uid: &str) {
+    pub(crate) fn remove_logs(&self, namespace: &str, name: &str, uid: &str) {
         crate::pod_logs::VAR_LOG.remove(&self.log_folder(namespace, name, uid));
     }
 }

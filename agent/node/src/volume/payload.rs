@@ -26,17 +26,17 @@ const PAGE_BYTES: usize = 4_096;
 
 /// One file of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PayloadFile {
+pub(crate) struct PayloadFile {
     /// Its content.
-    pub bytes: Vec<u8>,
+    pub(crate) bytes: Vec<u8>,
     /// Its permission bits.
-    pub mode: u32,
+    pub(crate) mode: u32,
     /// The user it belongs to; none: root.
-    pub owner: Option<u32>,
+    pub(crate) owner: Option<u32>,
 }
 
 /// Files by their path in the volume.
-pub type Payload = BTreeMap<String, PayloadFile>;
+pub(crate) type Payload = BTreeMap<String, PayloadFile>;
 
 /// What the files of a volume are made from.
 pub(super) struct Sources<'a> {

@@ -41,10 +41,10 @@ pub struct Common {
     pub clients: usize,
     /// Bytes of a key, after the run's prefix.
     #[arg(long, global = true, default_value_t = 8)]
-    pub key_size: usize,
+    pub(crate) key_size: usize,
     /// Bytes of a value.
     #[arg(long, global = true, default_value_t = 256)]
-    pub val_size: usize,
+    pub(crate) val_size: usize,
     /// Number of different keys.
     #[arg(long, global = true, default_value_t = 10_000)]
     pub keys: u64,
@@ -60,7 +60,7 @@ pub struct Common {
     pub rate: Option<f64>,
     /// Seed of keys, values and choices.
     #[arg(long, global = true, default_value_t = 1)]
-    pub seed: u64,
+    pub(crate) seed: u64,
     /// Threads of this program; half of the cores if not given. They are taken from a server on
     /// the same machine.
     #[arg(long, global = true)]
@@ -242,7 +242,7 @@ pub struct WatchArgs {
     pub watchers: usize,
     /// Watchers that share a stream.
     #[arg(long, default_value_t = 1)]
-    pub per_stream: usize,
+    pub(crate) per_stream: usize,
     /// Ask for previous values, as Kubernetes does.
     #[arg(long)]
     pub prev_kv: bool,
@@ -270,10 +270,10 @@ pub struct KubernetesArgs {
     pub resources: usize,
     /// Smallest object in bytes.
     #[arg(long, default_value_t = 4_096)]
-    pub object_min: usize,
+    pub(crate) object_min: usize,
     /// Largest object in bytes.
     #[arg(long, default_value_t = 20_480)]
-    pub object_max: usize,
+    pub(crate) object_max: usize,
 }
 
 #[cfg(test)]

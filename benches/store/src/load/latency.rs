@@ -26,11 +26,11 @@ pub struct Percentiles {
     /// The median.
     pub p50: u64,
     /// The 90th percentile.
-    pub p90: u64,
+    pub(crate) p90: u64,
     /// The 99th percentile.
     pub p99: u64,
     /// The 99.9th percentile.
-    pub p999: u64,
+    pub(crate) p999: u64,
     /// The slowest.
     pub max: u64,
 }

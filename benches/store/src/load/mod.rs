@@ -34,7 +34,7 @@ pub use args::{Bench, Common, Workload};
 pub use report::Report;
 
 /// Runs a load with the credentials and timeouts of `store`, and prints its report.
-pub async fn run_single(bench: &Bench, store: &StoreFlags) -> anyhow::Result<()> {
+pub(crate) async fn run_single(bench: &Bench, store: &StoreFlags) -> anyhow::Result<()> {
     unused_flags::warn(bench.workload.name(), |flag| unused_flags::applies(&bench.workload, flag));
     let common = &bench.common;
     if only_reads(bench) {

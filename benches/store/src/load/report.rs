@@ -54,17 +54,17 @@ pub struct Report {
     /// Latency in microseconds.
     pub latency: Percentiles,
     /// Microseconds of server CPU per operation.
-    pub server_cpu_us: f64,
+    pub(crate) server_cpu_us: f64,
     /// Microseconds of the load generator's CPU per operation.
-    pub client_cpu_us: f64,
+    pub(crate) client_cpu_us: f64,
     /// Syncs per operation.
-    pub fsyncs_per_operation: f64,
+    pub(crate) fsyncs_per_operation: f64,
     /// Bytes the server wrote to disk per operation.
-    pub written_per_operation: f64,
+    pub(crate) written_per_operation: f64,
     /// The load generator's thread utilisation; near 1 it is the bottleneck.
-    pub client_busy: f64,
+    pub(crate) client_busy: f64,
     /// Cores that other processes used during the run.
-    pub others_cores: f64,
+    pub(crate) others_cores: f64,
     /// Counters of the servers.
     pub usage: Usage,
     /// Maintenance operations during the run.

@@ -33,23 +33,23 @@ const METRICS_BYTES_MAX: usize = 16 << 20;
 #[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize)]
 pub struct Usage {
     /// Seconds of CPU of the servers, user and system; 0 if none is on this machine.
-    pub server_cpu_s: f64,
+    pub(crate) server_cpu_s: f64,
     /// Seconds of CPU of this process.
-    pub client_cpu_s: f64,
+    pub(crate) client_cpu_s: f64,
     /// Resident memory of the servers in bytes, at the end.
     pub rss_bytes: u64,
     /// Their peak resident memory in bytes.
-    pub rss_peak_bytes: u64,
+    pub(crate) rss_peak_bytes: u64,
     /// Anonymous memory: all of a Go or Rust heap, none of a mapped database.
-    pub rss_own_bytes: u64,
+    pub(crate) rss_own_bytes: u64,
     /// Bytes the servers wrote to disk.
-    pub written_bytes: u64,
+    pub(crate) written_bytes: u64,
     /// Syncs of the log and, where each of them syncs, commits of the database: the counts of
     /// `etcd_disk_wal_fsync_duration_seconds` and `etcd_disk_backend_commit_duration_seconds` that
     /// each server has under `/metrics`.
-    pub fsyncs: u64,
+    pub(crate) fsyncs: u64,
     /// Seconds of CPU of all other processes on this machine.
-    pub others_cpu_s: f64,
+    pub(crate) others_cpu_s: f64,
 }
 
 /// The counters at one time, and which of them could be read of every server.

@@ -19,16 +19,16 @@ const SEGMENTS_MAX: usize = 64;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestInfo {
     /// Whether the path names a resource, rather than `/healthz`, discovery and the like.
-    pub is_resource: bool,
+    pub(crate) is_resource: bool,
     /// The decoded path, without a trailing slash.
     pub path: String,
     /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `deletecollection`; for
     /// non-resource paths the method in lower case. Empty for a method the API does not have.
     pub verb: &'static str,
     /// `api` or `apis`; empty for non-resource paths. So are all the fields below.
-    pub api_prefix: String,
+    pub(crate) api_prefix: String,
     /// The API group, empty for the core group.
-    pub api_group: String,
+    pub(crate) api_group: String,
     /// The version within the group.
     pub api_version: String,
     /// The namespace; for the resource `namespaces` itself, its name.
@@ -44,18 +44,18 @@ pub struct RequestInfo {
     /// The query.
     pub query: Query,
     /// The path and query that a `proxy` subresource forwards.
-    pub proxied: Proxied,
+    pub(crate) proxied: Proxied,
     /// The time that a request below `/history/at/` is about; `path` is what follows it.
     pub at: Option<u64>,
 }
 
 /// The part of a URL after `proxy`, left undecoded for the backend to interpret.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Proxied {
+pub(crate) struct Proxied {
     /// The path, beginning with a slash, or empty.
-    pub path: String,
+    pub(crate) path: String,
     /// The query.
-    pub query: String,
+    pub(crate) query: String,
 }
 
 /// The decoded query of a request, in order.

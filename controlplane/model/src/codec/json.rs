@@ -7,7 +7,7 @@ use serde_json::{Map, Number, Value};
 /// Deepest nesting of objects and arrays in a body.
 // Differs from Kubernetes: Go allows 10,000. Most clients' decoders (serde_json among them) stop at
 // 128, so one deep object would break every controller that lists it.
-pub const NESTING_MAX: usize = 100;
+pub(crate) const NESTING_MAX: usize = 100;
 
 /// A JSON value as it was written.
 #[derive(Clone, Debug, PartialEq)]

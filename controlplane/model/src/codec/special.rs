@@ -220,7 +220,7 @@ fn out_of_range(text: &str) -> String {
 }
 
 /// A time of seconds and nanoseconds, as protobuf has it.
-pub fn time_of_parts(seconds: i64, nanos: i32) -> Result<Timestamp, String> {
+pub(crate) fn time_of_parts(seconds: i64, nanos: i32) -> Result<Timestamp, String> {
     if !YEARS.contains(&seconds) {
         return Err(format!("time of {seconds} seconds: {OUTSIDE_YEARS}"));
     }

@@ -16,7 +16,7 @@ use crate::objectmeta;
 use crate::schema::Type;
 
 /// Operations in one JSON patch.
-pub const OPERATIONS_MAX: usize = 10_000;
+pub(crate) const OPERATIONS_MAX: usize = 10_000;
 /// Bytes that the copy operations of one JSON patch may add.
 pub const COPIED_BYTES_MAX: usize = 3 * 1024 * 1024;
 

@@ -79,9 +79,9 @@ pub struct Field {
     /// What it holds.
     pub element: Element,
     /// Left out of JSON when empty (`omitempty`).
-    pub omit_empty: bool,
+    pub(crate) omit_empty: bool,
     /// Left out of JSON when zero, structures too (`omitzero`).
-    pub omit_zero: bool,
+    pub(crate) omit_zero: bool,
     /// Required in OpenAPI.
     pub required: bool,
     /// How server-side apply merges a list.
@@ -252,7 +252,7 @@ impl Type {
     }
 
     /// The type's name as Go prints it, such as `v1.Pod`.
-    pub fn go_name(&self) -> String {
+    pub(crate) fn go_name(&self) -> String {
         format!("{}.{}", self.package.version, self.short)
     }
 }
@@ -279,7 +279,7 @@ impl Element {
     }
 
     /// The type's name as Go prints it, such as `[]v1.Container`.
-    pub fn go_name(&self) -> String {
+    pub(crate) fn go_name(&self) -> String {
         if let Some(name) = self.go {
             return name.into();
         }

@@ -13,7 +13,7 @@ pub(crate) const DEFAULT_NAME: &str = "default-scheduler";
 
 /// The plugins and plugin arguments for one scheduler name.
 #[derive(Debug)]
-pub struct Profile {
+pub(crate) struct Profile {
     pub(crate) name: String,
     /// `percentageOfNodesToScore`; 0 adapts to the size of the cluster.
     pub(crate) percentage: usize,

@@ -28,7 +28,7 @@ pub struct Membership {
     /// All members, learners included.
     pub cluster: BTreeSet<u64>,
     /// The context of this member's latest conf change: JSON with its peer URLs.
-    pub described: Option<Bytes>,
+    pub(crate) described: Option<Bytes>,
 }
 
 /// The membership records found in a WAL.

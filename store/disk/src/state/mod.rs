@@ -268,7 +268,7 @@ impl State {
     }
 
     /// The block cache's usage in bytes.
-    pub fn cached_bytes(&self) -> usize {
+    pub(crate) fn cached_bytes(&self) -> usize {
         self.cache.get_usage()
     }
 

@@ -11,7 +11,7 @@ mod interval_set;
 pub(crate) mod rows;
 
 pub use caller::Caller;
-pub use rows::auth_rows;
+pub(crate) use rows::auth_rows;
 
 use std::collections::BTreeMap;
 

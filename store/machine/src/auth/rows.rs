@@ -63,7 +63,12 @@ pub(super) fn delete_role(batch: &mut StateBatch, name: &str) {
 }
 
 /// Encodes a complete auth state as a write batch, for a restore.
-pub fn auth_rows(enabled: bool, revision: u64, users: &[User], roles: &[Role]) -> StateBatch {
+pub(crate) fn auth_rows(
+    enabled: bool,
+    revision: u64,
+    users: &[User],
+    roles: &[Role],
+) -> StateBatch {
     let mut batch = StateBatch::default();
     put_enabled(&mut batch, enabled);
     put_revision(&mut batch, revision.max(FIRST_REVISION));

@@ -10,7 +10,7 @@ pub(crate) struct RaftStatus {
     /// The current term.
     pub term: Term,
     /// The last index known to be committed.
-    pub committed_index: LogIndex,
+    pub(crate) committed_index: LogIndex,
     /// The last index applied here.
     pub applied_index: LogIndex,
     /// Whether this member is a learner.

@@ -35,7 +35,7 @@ pub use settings::{
 pub(crate) use values::parse_duration;
 
 /// The etcd version that is emulated and reported to clients.
-pub const ETCD_VERSION: &str = "3.7.1";
+pub(crate) const ETCD_VERSION: &str = "3.7.1";
 
 /// What `--version` prints.
 pub const VERSION_TEXT: &str =
@@ -217,7 +217,7 @@ pub(crate) const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 const DEFAULT_INITIAL_CLUSTER: &str = "default=http://localhost:2380";
 
 /// etcd's default quota.
-pub const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
+pub(crate) const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
 impl Config {
     /// The request timeout: as in etcd, 5 s plus two election timeouts.

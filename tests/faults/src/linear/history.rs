@@ -153,7 +153,7 @@ pub struct Entry {
     /// Identifies a member's incarnation: requests with the same number went to the same process.
     pub session: u64,
     /// When it was sent, in microseconds.
-    pub called: u64,
+    pub(crate) called: u64,
     /// What was asked.
     pub request: Request,
     /// The response and its time; `None` if the outcome is indeterminate.
@@ -176,7 +176,7 @@ impl Entry {
     }
 
     /// Whether it asks for a compaction.
-    pub fn compacts(&self) -> bool {
+    pub(crate) fn compacts(&self) -> bool {
         matches!(self.request, Request::Compact(_))
     }
 

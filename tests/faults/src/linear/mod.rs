@@ -17,9 +17,12 @@ mod tests;
 pub use history::{
     Answer, Condition, Entry, Field, Key, Kv, Op, OpAnswer, Range, Refusal, Request,
 };
-pub use model::{Model, State};
-pub use search::{Blocked, Verdict, search};
-pub use timeline::{Event, Timeline};
+pub(crate) use model::Model;
+pub use model::State;
+pub(crate) use search::search;
+pub use search::{Blocked, Verdict};
+pub use timeline::Event;
+pub(crate) use timeline::Timeline;
 pub use watch::{Seen, Watch, WatchKind};
 
 use std::fmt::{self, Display, Formatter};

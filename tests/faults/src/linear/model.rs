@@ -38,14 +38,14 @@ pub struct Step {
 
 /// Decides which request may come next.
 #[derive(Debug, Default)]
-pub struct Model {
+pub(crate) struct Model {
     /// `None` disables pruning.
     evidence: Option<Evidence>,
 }
 
 impl Model {
     /// A model without pruning.
-    pub fn plain() -> Self {
+    pub(crate) fn plain() -> Self {
         Self::default()
     }
 
@@ -72,7 +72,7 @@ impl Model {
     }
 
     /// Applies `entry` if it is consistent with the state and with its response, if any.
-    pub fn step(&self, state: &State, entry: &Entry) -> Option<Step> {
+    pub(crate) fn step(&self, state: &State, entry: &Entry) -> Option<Step> {
         match (&entry.request, entry.answer()) {
             (Request::Range { range, revision, .. }, Some(answer)) => {
                 fits_read(state, range, *revision, answer).then(|| self.same())

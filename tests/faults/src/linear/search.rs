@@ -178,7 +178,7 @@ struct Search<'a> {
 }
 
 /// Looks for an order of `entries` that `model` allows.
-pub fn search(model: &Model, entries: &[Entry], limit: Duration) -> Verdict {
+pub(crate) fn search(model: &Model, entries: &[Entry], limit: Duration) -> Verdict {
     let placed_by_time: Vec<usize> = (0..entries.len())
         .filter(|at| entries[*at].returned.is_some() && !entries[*at].serializable())
         .collect();

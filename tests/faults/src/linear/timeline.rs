@@ -22,16 +22,16 @@ pub struct Event {
 
 /// One revision.
 #[derive(Clone, Debug)]
-pub struct Revision {
+pub(crate) struct Revision {
     /// What it changed, by key.
-    pub events: Vec<Event>,
+    pub(crate) events: Vec<Event>,
     /// When its request was sent.
-    pub called: u64,
+    pub(crate) called: u64,
 }
 
 /// All that happened, in order.
 #[derive(Debug, Default)]
-pub struct Timeline {
+pub(crate) struct Timeline {
     revisions: BTreeMap<i64, Revision>,
     by_key: BTreeMap<Key, Vec<Event>>,
     /// Every compaction that was asked for: when, and to which revision.
@@ -40,7 +40,7 @@ pub struct Timeline {
 
 impl Timeline {
     /// Does the requests of `order` one after another.
-    pub fn new(entries: &[Entry], order: &[usize]) -> Self {
+    pub(crate) fn new(entries: &[Entry], order: &[usize]) -> Self {
         let mut timeline = Self::default();
         for entry in entries {
             if let Request::Compact(revision) = &entry.request
@@ -85,17 +85,17 @@ impl Timeline {
     }
 
     /// The last revision.
-    pub fn last(&self) -> i64 {
+    pub(crate) fn last(&self) -> i64 {
         self.revisions.keys().next_back().copied().unwrap_or(1)
     }
 
     /// One revision.
-    pub fn revision(&self, number: i64) -> Option<&Revision> {
+    pub(crate) fn revision(&self, number: i64) -> Option<&Revision> {
         self.revisions.get(&number)
     }
 
     /// The events of `range` from one revision up to another, both included.
-    pub fn events<'a>(
+    pub(crate) fn events<'a>(
         &'a self,
         range: &'a Range,
         from: i64,
@@ -107,7 +107,7 @@ impl Timeline {
     }
 
     /// What `range` held at `revision`.
-    pub fn read(&self, range: &Range, revision: i64) -> Vec<Kv> {
+    pub(crate) fn read(&self, range: &Range, revision: i64) -> Vec<Kv> {
         let of = |events: &Vec<Event>| {
             let upto = events.partition_point(|event| event.revision <= revision);
             events[..upto].last().and_then(|event| event.kv.clone())
@@ -123,13 +123,13 @@ impl Timeline {
     }
 
     /// The highest revision that may have been compacted by `time`.
-    pub fn compacted_by(&self, time: u64) -> i64 {
+    pub(crate) fn compacted_by(&self, time: u64) -> i64 {
         let asked = self.compactions.iter().filter(|(called, _)| *called <= time);
         asked.map(|(_, revision)| *revision).max().unwrap_or(-1)
     }
 
     /// Whether somebody asked to compact to this revision.
-    pub fn was_compacted(&self, revision: i64) -> bool {
+    pub(crate) fn was_compacted(&self, revision: i64) -> bool {
         self.compactions.iter().any(|(_, asked)| *asked == revision)
     }
 }

@@ -48,9 +48,9 @@ pub struct Watch {
     /// Whether events carry what was there before.
     pub prev_kv: bool,
     /// Whether puts are left out.
-    pub no_put: bool,
+    pub(crate) no_put: bool,
     /// Whether deletes are left out.
-    pub no_delete: bool,
+    pub(crate) no_delete: bool,
     /// Whether the watcher takes fragments.
     pub fragment: bool,
     /// When it was asked for.

@@ -41,7 +41,7 @@ pub struct Member {
     /// It may end by itself: its disk was full, or it is leaving or joining.
     pub may_exit: bool,
     /// Its removal was asked for.
-    pub leaving: bool,
+    pub(crate) leaving: bool,
 }
 
 /// The faults of a cluster.
@@ -177,7 +177,7 @@ impl Conditions {
     }
 
     /// Whether all members work and reach each other.
-    pub fn is_whole(&self) -> bool {
+    pub(crate) fn is_whole(&self) -> bool {
         self.work_together(&self.those(|_| true))
     }
 

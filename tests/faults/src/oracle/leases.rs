@@ -45,7 +45,11 @@ impl Lease {
 
 /// Checks a run at whose end all leases have had time to expire. `clocks` says, in the order of
 /// time, from when the fastest clock was fast by how many percent.
-pub fn check_leases(leases: &[Lease], watches: &[Watch], clocks: &[(u64, i32)]) -> Vec<Violation> {
+pub(crate) fn check_leases(
+    leases: &[Lease],
+    watches: &[Watch],
+    clocks: &[(u64, i32)],
+) -> Vec<Violation> {
     let deletions = deletions(watches);
     let mut violations = Vec::new();
     let mut held = Vec::new();

@@ -11,8 +11,10 @@ mod progress;
 mod tests;
 
 pub use conditions::{Conditions, Life, Member};
-pub use leases::{Lease, check_leases};
-pub use progress::{Demand, Hold, Observation, Sign};
+pub use leases::Lease;
+pub(crate) use leases::check_leases;
+pub(crate) use progress::Demand;
+pub use progress::{Hold, Observation, Sign};
 
 const MILLISECOND: u64 = 1000;
 const SECOND: u64 = 1_000_000;

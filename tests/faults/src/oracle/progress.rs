@@ -36,7 +36,7 @@ pub struct Observation {
     /// Who was asked.
     pub member: usize,
     /// When.
-    pub called: u64,
+    pub(crate) called: u64,
     /// When the probe ended.
     pub returned: u64,
     /// What it showed.
@@ -45,9 +45,9 @@ pub struct Observation {
 
 /// One of some members must show one of some signs, again and again.
 #[derive(Clone, Debug)]
-pub struct Demand {
+pub(crate) struct Demand {
     /// The rule's name.
-    pub rule: &'static str,
+    pub(crate) rule: &'static str,
     members: Vec<usize>,
     signs: &'static [Sign],
     bound: u64,
@@ -109,7 +109,7 @@ impl Hold {
     }
 
     /// Each demand with the longest time for which it was not met.
-    pub fn waits(&self, seen: &[Observation], now: u64) -> Vec<(&Demand, Duration)> {
+    pub(crate) fn waits(&self, seen: &[Observation], now: u64) -> Vec<(&Demand, Duration)> {
         let longest = |demand| {
             let mut times = self.times(demand, seen);
             times.push(now);
@@ -119,7 +119,7 @@ impl Hold {
     }
 
     /// Whether every demand was met after `time`.
-    pub fn is_met_after(&self, seen: &[Observation], time: u64) -> bool {
+    pub(crate) fn is_met_after(&self, seen: &[Observation], time: u64) -> bool {
         self.demands.iter().all(|demand| self.times(demand, seen).last() > Some(&time))
     }
 

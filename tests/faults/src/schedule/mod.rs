@@ -169,7 +169,7 @@ impl Schedule {
 
 impl Step {
     /// Whether it disturbs the cluster.
-    pub fn is_fault(&self) -> bool {
+    pub(crate) fn is_fault(&self) -> bool {
         use Step::{FindLeader, Heal, Hold, Lease, Settle, Start, Wait};
         !matches!(self, FindLeader | Wait(_) | Hold(_) | Heal | Settle | Start(_) | Lease(_))
     }

@@ -33,7 +33,7 @@ mod files;
 mod hash_tables;
 mod memory;
 mod sockets;
-pub mod space;
+pub(crate) mod space;
 mod threads;
 mod time;
 
@@ -53,7 +53,7 @@ fn status(outcome: Outcome<()>) -> Option<libc::c_int> {
 }
 
 /// Makes switches between threads cheap: one heap, and a woken thread waits until the waker sleeps.
-pub fn tune_process() {
+pub(crate) fn tune_process() {
     // SAFETY: the parameters are plain numbers. A failure only costs time.
     unsafe {
         libc::mallopt(libc::M_ARENA_MAX, 1);

@@ -32,17 +32,17 @@ pub fn object(descriptor: i32) -> Option<Object> {
 }
 
 impl Kernel {
-    pub fn add_descriptor(&mut self, object: Object) -> i32 {
+    pub(crate) fn add_descriptor(&mut self, object: Object) -> i32 {
         self.descriptors.objects.push(object);
         FIRST + self.descriptors.objects.len() as i32 - 1
     }
 
-    pub fn add_poll(&mut self) -> i32 {
+    pub(crate) fn add_poll(&mut self) -> i32 {
         self.descriptors.polls.push(Vec::new());
         self.add_descriptor(Object::Poll(self.descriptors.polls.len() - 1))
     }
 
-    pub fn add_waker(&mut self) -> i32 {
+    pub(crate) fn add_waker(&mut self) -> i32 {
         self.add_descriptor(Object::Waker(self.descriptors.objects.len()))
     }
 
@@ -51,11 +51,11 @@ impl Kernel {
         self.notify(object);
     }
 
-    pub fn unwatch(&mut self, object: Object) {
+    pub(crate) fn unwatch(&mut self, object: Object) {
         self.descriptors.watched.remove(&object);
     }
 
-    pub fn notify(&mut self, object: Object) {
+    pub(crate) fn notify(&mut self, object: Object) {
         if let Some(&(poll, _)) = self.descriptors.watched.get(&object)
             && !self.descriptors.polls[poll].contains(&object)
         {

@@ -64,7 +64,7 @@ impl Kernel {
         self.threads.all[self.threads.running].process
     }
 
-    pub fn count_threads(&self, process: usize) -> usize {
+    pub(crate) fn count_threads(&self, process: usize) -> usize {
         self.threads.all.iter().filter(|it| it.process == process && !it.has_ended).count()
     }
 
@@ -95,7 +95,7 @@ impl Kernel {
         self.schedule(at, event);
     }
 
-    pub fn is_awaited(&self, key: Key) -> bool {
+    pub(crate) fn is_awaited(&self, key: Key) -> bool {
         self.first_waiting(key).is_some()
     }
 
@@ -104,7 +104,7 @@ impl Kernel {
     }
 
     /// Returns how many it woke.
-    pub fn wake(&mut self, key: Key, most: usize) -> usize {
+    pub(crate) fn wake(&mut self, key: Key, most: usize) -> usize {
         for woken in 0..most {
             let Some(thread) = self.first_waiting(key) else { return woken };
             self.threads.waiting.remove(&(key, thread));
@@ -163,13 +163,13 @@ pub fn sleep(span: u64) {
     wait(Key::Time, Some(with(|kernel| kernel.now) + span));
 }
 
-pub fn begin(turn: &Turn) {
+pub(crate) fn begin(turn: &Turn) {
     turn.take();
     join_process(with(|kernel| kernel.process()));
 }
 
 /// Moves the running thread to another process.
-pub fn join_process(process: usize) {
+pub(crate) fn join_process(process: usize) {
     HEAP.set(Some(with(|kernel| {
         kernel.threads.all[kernel.threads.running].process = process;
         kernel.processes[process].heap
@@ -187,7 +187,7 @@ pub fn end() {
     next.give();
 }
 
-pub fn await_end(handle: usize) {
+pub(crate) fn await_end(handle: usize) {
     let thread = with(|kernel| kernel.threads.handles[&handle]);
     if !with(|kernel| kernel.threads.all[thread].has_ended) {
         wait(Key::End(thread), None);

@@ -266,7 +266,7 @@ impl RangePlan {
     }
 
     /// Whether the range is sorted by value.
-    pub fn needs_all_values(&self) -> bool {
+    pub(crate) fn needs_all_values(&self) -> bool {
         matches!(self.sort, Some((SortTarget::Value, _)))
     }
 
@@ -327,7 +327,7 @@ impl RangePlan {
     }
 
     /// Fetches the rows in `part` of an ordered plan.
-    pub fn fetch_part(
+    pub(crate) fn fetch_part(
         &self,
         part: std::ops::Range<usize>,
         view: &dyn StateView,
@@ -338,7 +338,7 @@ impl RangePlan {
     }
 
     /// Visits the encoded pairs of the rows in `part`. The plan must be resolved.
-    pub fn visit_part(
+    pub(crate) fn visit_part(
         &self,
         part: std::ops::Range<usize>,
         view: &dyn StateView,
