@@ -75,6 +75,12 @@ work=$(mktemp -d "$prefix/bin/.kijabi-XXXXXX")
 trap 'rm -rf "$work"' EXIT
 tar -xzf "$archive" -C "$work" --strip-components=1 || fail "$archive cannot be unpacked"
 version=$("$work/bin/kijabi" --version) || fail "$archive has no program that runs on $(uname -m)"
+case $("$prefix/bin/kijabi" --version 2>/dev/null) in "kijabi "0.[1-4].*)
+    if [ -d /run/systemd/system ] && systemctl is-active --quiet kijabi.service kijabi-store.service; then
+        fail "$version would skip a release: upgrade all machines one release at a time, or stop Kijabi on all of them first"
+    fi
+    ;;
+esac
 install_packages
 cp -R "$work/share" "$prefix/"
 mv -f "$work/bin/kijabi" "$prefix/bin/kijabi"

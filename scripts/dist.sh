@@ -139,7 +139,7 @@ install -D -m 0644 packaging/kijabi.service "$usr/lib/systemd/system/kijabi.serv
 install -m 0644 packaging/kijabi-store.service "$usr/lib/systemd/system/"
 control="$work/package/DEBIAN"
 mkdir "$control"
-install -m 0755 packaging/debian/{postinst,prerm,postrm} "$control/"
+install -m 0755 packaging/debian/{preinst,postinst,prerm,postrm} "$control/"
 (cd "$work/package" && find usr -type f -print0 | sort -z | xargs -0 md5sum) >"$control/md5sums"
 cat >"$control/control" <<TEXT
 Package: kijabi

@@ -131,7 +131,7 @@ impl NodeView {
             && taints.all(|it| it.key == "node-role.kubernetes.io/control-plane")
     }
 
-    /// `None` for an agent of an earlier release. A backend of a later release uses the tunnel.
+    /// `None` for a node without Kijabi's pod network. A backend of a later release uses the tunnel.
     pub(crate) fn backend(&self) -> Option<Backend> {
         Some(self.annotation(BACKEND)?.parse().unwrap_or_default())
     }

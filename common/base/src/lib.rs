@@ -11,6 +11,7 @@ pub mod ip;
 pub mod metrics;
 #[cfg(feature = "runtime")]
 pub mod panics;
+pub mod release;
 pub mod rng;
 pub mod size;
 pub mod spelling;

@@ -1,7 +1,7 @@
 //! The annotation by which the API server marks a HelmChart or HelmChartConfig as an administrator's.
 //!
-//! Its value is an HMAC, because an older API server lets anybody write any annotation. The key is the
-//! UID of the ClusterRoleBinding [`KEY_BINDING`], which no role in a namespace can read.
+//! Its value is an HMAC, because a migrated or restored object may have any annotation. The key is
+//! the UID of the ClusterRoleBinding [`KEY_BINDING`], which no role in a namespace can read.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

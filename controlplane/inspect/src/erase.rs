@@ -145,9 +145,7 @@ pub(crate) async fn run(session: &Session, target: &Target, args: &History) -> a
         }
         body => body?,
     };
-    let older = "this API server erases no dependents: repeat the command after its upgrade";
-    let Outcome { erased, existing, trash, .. } =
-        serde_json::from_slice(&body).ok().context(older)?;
+    let Outcome { erased, existing, trash, .. } = serde_json::from_slice(&body)?;
     ensure_recording(session).await?;
     let mut notes = Vec::new();
     if !existing.is_empty() {

@@ -137,7 +137,7 @@ pub(crate) struct Change {
     /// Whether a component of the cluster or an autoscaler made it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) automatic: bool,
-    /// `undo`, `program` or empty. Servers of earlier releases do not send it.
+    /// `undo`, `program` or empty.
     #[serde(default, skip_serializing)]
     actor: String,
     /// Whether a running program wrote it for itself. Set only for a filter that `marks_state`.
@@ -245,7 +245,7 @@ pub(crate) struct Filter {
     pub(crate) since: Option<Timestamp>,
     pub(crate) until: Option<Timestamp>,
     pub(crate) without_objects: bool,
-    /// What the server may leave out, separated by commas. Those of earlier releases ignore the rest.
+    /// What the server may leave out, separated by commas.
     pub(crate) omit: String,
     /// Whether the server marks programs' state, and leaves out most of its updates.
     pub(crate) marks_state: bool,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use clap::{Args, Parser};
+use clap::Args;
 use kijabi_apiserver::Config;
 use kijabi_apiserver::backend::storage::StoreOverride;
 use kijabi_apiserver::security::admission::AdmissionConfig;
@@ -178,20 +178,7 @@ impl OidcFlags {
     }
 }
 
-/// These flags alone.
-#[derive(Parser, Debug)]
-#[command(name = "kube-apiserver", no_binary_name = true)]
-struct Alone {
-    #[command(flatten)]
-    flags: SecurityFlags,
-}
-
 impl SecurityFlags {
-    /// The flags in a list of arguments.
-    pub(crate) fn of(arguments: &[String]) -> Result<Self, clap::Error> {
-        Ok(Alone::try_parse_from(arguments)?.flags)
-    }
-
     /// `config` with these flags applied.
     pub(crate) fn apply(&self, config: Config) -> Config {
         let (audit, proxies) = (&self.audit, &self.proxies);
@@ -242,14 +229,21 @@ impl SecurityFlags {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
+
+    #[derive(Parser)]
+    #[command(no_binary_name = true)]
+    struct Alone {
+        #[command(flatten)]
+        flags: SecurityFlags,
+    }
 
     #[test]
     fn flags_become_settings() {
-        let of = |all: &[&str]| {
-            let all: Vec<String> = all.iter().map(|one| (*one).to_owned()).collect();
-            SecurityFlags::of(&all).map(|flags| flags.apply(Config::default()))
-        };
+        let of =
+            |all: &[&str]| Alone::try_parse_from(all).map(|it| it.flags.apply(Config::default()));
         let usual = of(&[]).unwrap();
         assert_eq!(usual.authentication, AuthenticationConfig::default());
         let flags = ["--oidc-issuer-url=https://id", "--oidc-client-id=c", "--audit-log-path=-"];

@@ -86,7 +86,7 @@ pub(crate) async fn discover(
     }
     // The hash covers only the first CA, and the token signs whatever is written into cluster-info.
     let first = ca_pem.split_inclusive("-----END CERTIFICATE-----").next().unwrap_or(&ca_pem);
-    Ok(servers_ca(&bootstrap_client(server, first, token)?).await?.unwrap_or(ca_pem))
+    servers_ca(&bootstrap_client(server, first, token)?).await
 }
 
 pub(crate) fn bootstrap_client(
@@ -98,13 +98,10 @@ pub(crate) fn bootstrap_client(
     api_client(server, Some(ca_pem), auth)
 }
 
-/// The CAs in the API server's own files, which any authenticated user may read; `None` from an
-/// older server.
-pub(crate) async fn servers_ca(client: &Client) -> anyhow::Result<Option<String>> {
-    match client.request_text(http::Request::get("/kijabi/ca.crt").body(Vec::new())?).await {
-        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(None),
-        answer => answer.map(Some).context("cannot ask the API server for its CAs"),
-    }
+/// The CAs in the API server's own files, which any authenticated user may read.
+pub(crate) async fn servers_ca(client: &Client) -> anyhow::Result<String> {
+    let request = http::Request::get("/kijabi/ca.crt").body(Vec::new())?;
+    client.request_text(request).await.context("cannot ask the API server for its CAs")
 }
 
 /// Fails unless the certificate of `server` chains to one of these CAs.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
@@ -22,7 +22,6 @@ use super::access;
 use super::bootstrap_token;
 use super::discovery::Unfinished;
 use super::handover::{self, Handover};
-use super::legacy_formats::Upload;
 use crate::machine::layout;
 use crate::machine::node_flags::host_of;
 use crate::machine::sealed::{self, CertificateKey};
@@ -37,8 +36,6 @@ const ISSUER: &str = "service-account-issuer";
 /// Kijabi's additional keys in `kubeadm-config`.
 const FLOATING_ADDRESS: &str = "floatingAddress";
 const BACKEND: &str = "podNetworkBackend";
-/// The key in `kubeadm-certs` for the settings in the form of 0.3.0.
-const SETTINGS: &str = "kijabi-settings";
 /// How long uploaded keys stay in the cluster, as with kubeadm.
 const UPLOAD_SECONDS: u64 = 2 * 3_600;
 
@@ -285,12 +282,8 @@ pub(crate) async fn upload_certs(
 ) -> anyhow::Result<()> {
     let mut sealed = sealed::seal(&data.join(layout::PKI_DIR), key)?;
     if Settings::load(data)?.is_some() {
-        let handover = Handover::of(data)?;
-        let released = json!(Upload::of(&handover.values, &data.canonicalize()?));
-        for (name, value) in [(handover::NAME, json!(handover)), (SETTINGS, released)] {
-            let text = key.seal(value.to_string().as_bytes());
-            sealed.insert(name.to_owned(), k8s_openapi::ByteString(text));
-        }
+        let text = key.seal(&serde_json::to_vec(&Handover::of(data)?)?);
+        sealed.insert(handover::NAME.to_owned(), k8s_openapi::ByteString(text));
     }
     // The token's Secret owns the upload, so both are deleted when it expires.
     let expires = clock::wall_ms() / 1_000 + UPLOAD_SECONDS;
@@ -332,16 +325,17 @@ pub(crate) async fn upload_certs(
     written.map(drop).context("cannot write kubeadm-certs")
 }
 
-/// The uploaded settings; none from 0.2.0.
+/// The uploaded settings. An upload by kubeadm has none.
 pub(crate) async fn handover(client: &Client, key: &CertificateKey) -> anyhow::Result<Handover> {
     let data = uploaded(client).await?.data.unwrap_or_default();
-    let read = match (data.get(handover::NAME), data.get(SETTINGS)) {
-        (Some(sealed), _) => serde_json::from_slice(&key.open(&sealed.0)?),
-        (None, Some(sealed)) => serde_json::from_slice(&key.open(&sealed.0)?)
-            .map(|it: Upload| Handover { values: it.into_values(), ..Handover::default() }),
-        (None, None) => Ok(Handover::default()),
+    let Some(sealed) = data.get(handover::NAME) else {
+        ensure!(
+            !data.contains_key("kijabi-settings"),
+            "the upload is of release 0.3.0: upgrade the cluster, and repeat `kijabi certs upload`"
+        );
+        return Ok(Handover::default());
     };
-    read.context("in the uploaded settings")
+    serde_json::from_slice(&key.open(&sealed.0)?).context("in the uploaded settings")
 }
 
 /// Downloads the uploaded keys into `pki`.
@@ -360,7 +354,7 @@ pub(crate) async fn withdraw_upload(data: &Path) -> anyhow::Result<()> {
     Ok(store.delete("/registry/secrets/kube-system/kubeadm-certs").await?)
 }
 
-/// By the user agent, the API server tells this program from 0.2.0, which does not check the level.
+/// The API server judges by the user agent whether this release may join.
 async fn uploaded(client: &Client) -> anyhow::Result<Secret> {
     let request = http::Request::get("/api/v1/namespaces/kube-system/secrets/kubeadm-certs")
         .header(http::header::USER_AGENT, concat!("kijabi/", env!("CARGO_PKG_VERSION")));

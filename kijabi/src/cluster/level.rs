@@ -7,10 +7,10 @@
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
+use kijabi_common::release::{self, parse};
 use serde::{Deserialize, Serialize};
 
 use super::access;
-use super::skew;
 use crate::machine::layout;
 
 const KEY: &str = "/kijabi/level";
@@ -25,13 +25,9 @@ pub(crate) struct Versions {
 }
 
 impl Versions {
-    pub(crate) fn print() -> anyhow::Result<()> {
-        Ok(serde_json::to_writer(std::io::stdout(), &Self::own())?)
-    }
-
     pub(crate) fn own() -> Self {
         Self {
-            kijabi: env!("CARGO_PKG_VERSION").to_owned(),
+            kijabi: release::OWN.to_owned(),
             kubernetes: kijabi_agent::KUBELET_VERSION.to_owned(),
         }
     }
@@ -39,8 +35,8 @@ impl Versions {
     /// Patch releases change no format.
     fn check_reads(&self, level: &Self) -> anyhow::Result<()> {
         ensure!(
-            skew::parse(&self.kijabi) >= skew::parse(&level.kijabi)
-                && skew::parse(&self.kubernetes) >= skew::parse(&level.kubernetes),
+            parse(&self.kijabi) >= parse(&level.kijabi)
+                && parse(&self.kubernetes) >= parse(&level.kubernetes),
             "the cluster's level is {} (Kubernetes {}), whose data this program may damage: install that release or a newer one",
             level.kijabi,
             level.kubernetes

@@ -7,7 +7,6 @@ pub(crate) mod discovery;
 pub(crate) mod handover;
 pub(crate) mod key_sync;
 pub(crate) mod kubeadm;
-pub(crate) mod legacy_formats;
 pub(crate) mod level;
 pub(crate) mod peer_port;
 pub(crate) mod report;

@@ -15,15 +15,16 @@ use k8s_openapi::api::core::v1::Node;
 use kijabi_agent::server::AdminHandler;
 use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use tokio::time::timeout;
 
-use super::legacy_formats::{self, Reported};
 use crate::machine::applied::Applied;
+use crate::machine::components::SCHEDULER_FILE;
 use crate::machine::configuration::Configuration;
 use crate::machine::reachability::{self, Target};
-use crate::machine::settings::Settings;
-use crate::machine::table::{BACKUP, ENCRYPTION, SCHEDULER};
-use crate::machine::values::{self, Values};
+use crate::machine::settings::{Cluster, Settings};
+use crate::machine::table::{self, BACKUP, ENCRYPTION, SCHEDULER};
+use crate::machine::values::{self, Values, items, show};
 use crate::machine::{api, layout, public};
 use crate::process::component;
 
@@ -38,6 +39,12 @@ const PROBING_MAX: Duration = Duration::from_secs(7);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The key of the additional names in the API server's certificate.
+pub(crate) const NAMES: &str = "cert-extra-sans";
+
+/// The values of each setting.
+pub(crate) type Reported = BTreeMap<String, BTreeSet<String>>;
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Report {
@@ -46,7 +53,7 @@ pub(crate) struct Report {
     pub(crate) paths: Vec<Probed>,
     /// The settings that control plane machines should share.
     pub(crate) settings: Reported,
-    /// All settings of a control plane machine; `None` from 0.3.0.
+    /// All settings of a control plane machine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) in_force: Option<Values>,
     /// Configured public interfaces that do not exist.
@@ -91,7 +98,7 @@ pub(crate) fn handler(
                 all.retain(|name, _| !is_reloaded(name));
                 all.extend(now.values().into_iter().filter(|it| is_reloaded(&it.0)));
             }
-            report.settings = legacy_formats::reported(&all, &settings.cluster);
+            report.settings = shared_settings(&all, &settings.cluster);
             let mut in_force = started.clone();
             // The schedule, too, may have changed without one.
             if let Some(mut now) = Applied::load(&data).started_with {
@@ -106,6 +113,37 @@ pub(crate) fn handler(
         });
         told.boxed()
     })
+}
+
+/// The settings that control plane machines should share, in a form that can be compared.
+fn shared_settings(values: &Values, cluster: &Cluster) -> Reported {
+    let mut all = Reported::new();
+    let mut add = |key: &str, value: String| {
+        all.entry(key.to_owned()).or_default().insert(value);
+    };
+    for (name, value) in values.iter().filter(|it| table::is_of_cluster(it.0)) {
+        match table::split(name) {
+            ("tls-san", entry) => add(NAMES, entry.to_lowercase()),
+            // Each machine may have its own.
+            (_, flag @ ("audit-log-path" | "etcd-certfile" | "etcd-keyfile")) => {
+                add(&format!("--{flag}"), "set".into());
+            }
+            ("apiserver-arg" | "etcd-arg", flag) => {
+                for item in items(value) {
+                    add(&format!("--{flag}"), show(item));
+                }
+            }
+            ("controller-manager-arg", key) | (key @ "ipv6-masquerade", _) => add(key, show(value)),
+            (SCHEDULER, _) => add(SCHEDULER_FILE, show(value)),
+            _ => {}
+        }
+    }
+    for (key, value) in
+        json!(cluster).as_object().into_iter().flatten().filter(|it| it.0 != "wireguard")
+    {
+        add(key, value.to_string().replace(['"', ' '], ""));
+    }
+    all
 }
 
 async fn answer(body: Incoming, report: Report) -> anyhow::Result<String> {
@@ -135,7 +173,7 @@ pub(crate) async fn probe(targets: Vec<Target>) -> Vec<Probed> {
     probes.take_until(tokio::time::sleep(PROBING_MAX)).collect().await
 }
 
-/// Fetches a node's report. `None` if its version serves none.
+/// Fetches a node's report. `None` from an agent that runs alone.
 pub(crate) async fn ask(
     data: &Path,
     node: &Node,
@@ -151,10 +189,7 @@ pub(crate) async fn ask(
         let limit = request.len() * 2 + SLACK_BYTES;
         let request = http::Request::post(PATH).body(request.into())?;
         let (head, body) = api::plain_client(&config)?.send(request).await?.into_parts();
-        if matches!(
-            head.status,
-            StatusCode::NOT_FOUND | StatusCode::CONFLICT | StatusCode::METHOD_NOT_ALLOWED
-        ) {
+        if matches!(head.status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) {
             return Ok(None);
         }
         anyhow::ensure!(head.status.is_success(), "{}", head.status);

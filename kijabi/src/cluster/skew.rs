@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::ensure;
+use kijabi_common::release::parse;
 use kube::config::AuthInfo;
 
 /// How many minor versions a node may be behind the API servers.
@@ -40,12 +41,6 @@ pub(crate) fn check(own: &str, server: &str, is_control_plane: bool) -> anyhow::
          {NODE_BEHIND_MAX} minor versions behind; upgrade this machine"
     );
     Ok(())
-}
-
-/// The major and the minor version.
-pub(crate) fn parse(version: &str) -> Option<(u32, u32)> {
-    let mut parts = version.trim_start_matches('v').split('.');
-    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }
 
 /// Checks each API server once, and warns of unsupported skew.

@@ -76,7 +76,7 @@ fn run_with_log(command: Command) -> anyhow::Result<()> {
         }
         Command::UpgradeGuard(args) => component::run(|_| program::guard::run(args)),
         Command::UpgradeTask(args) => component::run(|stop| operate::upgrade_task(args, stop)),
-        Command::ProgramVersions => program::Versions::print(),
+        Command::ProgramVersions => program::print_versions(),
         Command::Version => {
             process::say(format_args!("kijabi {}", process::version()));
             Ok(())

@@ -35,8 +35,7 @@ pub(crate) struct Applied {
     pub(crate) started_with: Option<Values>,
     /// The version that failed here (`None` for a local change), and why.
     pub(crate) failure: Option<(Option<i64>, String)>,
-    /// The machine's backup schedule when it was last merged with the cluster's. A release up to
-    /// 0.4.0 drops this field when it changes a setting, so its changes are merged as disagreements.
+    /// The machine's backup schedule when it was last merged with the cluster's.
     pub(crate) schedule: Option<String>,
 }
 

@@ -1,6 +1,4 @@
 //! `components.yaml`: the settings of the node agent and the controllers that `init` and `join` were given.
-//!
-//! They are not in `machine.yaml`, whose unknown keys would keep an older release from starting.
 
 use std::path::Path;
 

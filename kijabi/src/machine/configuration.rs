@@ -1,6 +1,6 @@
 //! Reads and writes all of a machine's settings, as laid out by the [table](super::table).
 //!
-//! The files always hold every effective setting, including the cluster's, in the format of 0.3.0.
+//! The files always hold every effective setting, including the cluster's.
 //! So startup needs no quorum, users can edit them, and the previous release can run with them.
 
 use std::collections::BTreeMap;

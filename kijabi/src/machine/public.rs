@@ -1,6 +1,4 @@
 //! `--public-interface`: the interfaces on which the cluster's own ports are closed.
-//!
-//! They have a file of their own, because an earlier release refuses unknown keys in `machine.yaml`.
 
 use std::convert::Infallible;
 use std::path::Path;

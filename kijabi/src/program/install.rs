@@ -50,11 +50,6 @@ impl Installation {
         self.staging.join("kijabi.deb")
     }
 
-    /// Exists if the staged program came without a digest, and so has not been run.
-    pub(super) fn unverified(&self) -> PathBuf {
-        self.staging.join("unverified")
-    }
-
     /// Whether this process is a staged program.
     pub(super) fn is_on_trial(&self) -> bool {
         self.program.parent().and_then(Path::file_name) == self.staging.file_name()
@@ -99,6 +94,12 @@ impl Installation {
         let moved = moved.and_then(|()| File::open(self.program.with_file_name("."))?.sync_all());
         moved.with_context(|| format!("cannot replace {}", self.program.display()))
     }
+}
+
+/// Whether `program` is staged for any data directory.
+pub(super) fn is_staged(program: &Path) -> bool {
+    let directory = program.parent().and_then(Path::file_name).unwrap_or_default();
+    directory.to_string_lossy().starts_with(STAGING)
 }
 
 /// A hard link takes no room, and installers replace a file rather than write into it.

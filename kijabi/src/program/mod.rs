@@ -18,7 +18,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kijabi_common::clock;
+use kijabi_common::{clock, release};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt as _;
 
@@ -31,8 +31,6 @@ pub(crate) const PATH: &str = "/kijabi/program";
 pub(crate) const CANARY_PATH: &str = "/kijabi/program/canary";
 /// POST returns to the previous program, and DELETE discards it.
 pub(crate) const PREVIOUS_PATH: &str = "/kijabi/program/previous";
-/// A GET parameter sent by commands that request the canary themselves, which 0.2.0 does not.
-pub(crate) const ORDERS_CANARY: &str = "orders-canary";
 /// The header of a PUT with the file's SHA-256, in hexadecimal.
 pub(crate) const DIGEST_HEADER: &str = "kijabi-sha256";
 /// Held while a file is staged or tried.
@@ -42,7 +40,7 @@ pub(crate) const FAILURE: &str = "upgrade.failed";
 const OWN: &str = "/proc/self/exe";
 const LOCK_POLL: Duration = Duration::from_millis(100);
 
-/// The program that a machine runs.
+/// The program that a machine runs. The defaults let one that is too old be told so.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct State {
@@ -100,7 +98,7 @@ pub(crate) struct Canary {
 pub(crate) enum Task {
     /// Its standard input is a pipe; that of the others is the lock.
     Watchdog,
-    Canary(Option<Canary>),
+    Canary(Canary),
     Rollback,
 }
 
@@ -108,6 +106,23 @@ impl Task {
     async fn start(&self, data: &Path, input: Stdio) -> anyhow::Result<()> {
         detach(data, &["upgrade-task", &serde_json::to_string(self)?], input).await
     }
+}
+
+/// Runs `kijabi program-versions`, by which a machine examines a staged program. That one also
+/// examines the machine, because an old release cannot know that it would skip another.
+pub(crate) fn print_versions() -> anyhow::Result<()> {
+    if install::is_staged(&std::env::current_exe()?) {
+        check_release(format!("/proc/{}/exe", std::os::unix::process::parent_id()).as_ref())?;
+    }
+    Ok(serde_json::to_writer(std::io::stdout(), &Versions::own())?)
+}
+
+/// Fails if that program's release may not run beside this one.
+fn check_release(program: &Path) -> anyhow::Result<()> {
+    let output = std::process::Command::new(program).arg("--version").output();
+    let output = output.with_context(|| format!("cannot run {}", program.display()))?;
+    let said = String::from_utf8_lossy(&output.stdout);
+    release::check(said.trim_start_matches("kijabi "), release::OWN).map_err(anyhow::Error::msg)
 }
 
 /// Runs this process' program in a session of its own, and waits for its first output.

@@ -10,21 +10,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use kijabi_common::{clock, config_text};
-use kijabi_model::version::Level;
+use kijabi_common::clock;
 use kijabi_pki::write_private;
-use serde_json::Value;
 
 use super::install::{self, DPKG, Installation};
-use super::{FAILURE, OWN, Versions, file, guard, package};
-use crate::cli::SecurityFlags;
-use crate::cli::kube::apiserver_args;
-use crate::machine::applied::Applied;
-use crate::machine::configuration::Configuration;
+use super::{FAILURE, OWN, file, guard, package};
 use crate::machine::layout::remove_tree;
-use crate::machine::settings::Settings;
-use crate::machine::values;
-use crate::machine::{api, public, service};
+use crate::machine::{api, service};
 
 /// In the data directory: the installed program's path, while a previous one is kept.
 const POINTER: &str = "upgrade.program";
@@ -58,7 +50,7 @@ pub(crate) fn exists(data: &Path) -> bool {
     installation(data).and_then(|it| fs::read_dir(it.kept).ok()?.next()).is_some()
 }
 
-/// A binary on trial saves its guard's binary, because the 0.2.0 guard does not.
+/// Saves the guard's binary. The binary on trial does this, so it alone defines what is kept.
 pub(super) fn keep(data: &Path) -> anyhow::Result<()> {
     let Some(old) = guards_program() else { return Ok(()) };
     let installed = Installation::at(fs::read_link(&old)?, data)?;
@@ -106,26 +98,6 @@ pub(crate) fn discard(data: &Path) -> anyhow::Result<()> {
     remove_tree(&installed.kept)?;
     fs::remove_file(data.join(POINTER)).with_context(|| format!("cannot remove {POINTER}"))?;
     Ok(File::open(data)?.sync_all()?)
-}
-
-/// Whether a plugin of this `AdmissionConfiguration` has `staticManifestsDir`, there or at its `path`.
-fn has_static_manifests(file: &Path) -> anyhow::Result<bool> {
-    let read = |file: &Path| -> anyhow::Result<Value> {
-        let unreadable = || format!("cannot read {}", file.display());
-        let text = config_text::read(file).with_context(unreadable)?;
-        serde_saphyr::from_str::<Value>(&text).ok().with_context(unreadable)
-    };
-    let whole = read(file)?;
-    for plugin in whole["plugins"].as_array().into_iter().flatten() {
-        let own = match (&plugin["configuration"], plugin["path"].as_str()) {
-            (Value::Null, Some(path)) if !path.is_empty() => read(&file.with_file_name(path))?,
-            (embedded, _) => embedded.clone(),
-        };
-        if own["staticManifestsDir"].as_str().is_some_and(|it| !it.is_empty()) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 impl Previous {
@@ -179,7 +151,7 @@ impl Previous {
         Ok(all)
     }
 
-    /// Checks that the previous binary runs here and accepts `machine.yaml`. In every release the
+    /// Checks that the previous binary runs here, accepts `machine.yaml` and is not too old. Its
     /// guard command reads that file, and then exits because nothing is staged.
     pub(crate) async fn check(&self) -> anyhow::Result<()> {
         let mut command = tokio::process::Command::new(self.program());
@@ -195,78 +167,7 @@ impl Previous {
             said.contains(guard::NOT_STAGED),
             "the previous program would not start, so nothing was changed: {why}"
         );
-        if !public::load(&self.data)?.is_empty() {
-            ensure!(
-                self.has_flag("--public-interface").await?,
-                "the previous program would open the cluster's ports on the public interfaces, so \
-                 nothing was changed: close them with a firewall, and remove {}",
-                self.data.join(public::FILE).display()
-            );
-        }
-        self.check_files()?;
-        let plane = Settings::load(&self.data).ok().flatten().and_then(|it| it.control_plane);
-        let arguments = plane.map(|it| it.apiserver_args).unwrap_or_default();
-        self.check_apiserver_args(&arguments).await?;
-        self.check_admission(&arguments).await
-    }
-
-    /// Whether its `init` has this flag.
-    pub(crate) async fn has_flag(&self, flag: &str) -> anyhow::Result<bool> {
-        let help =
-            tokio::process::Command::new(self.program()).args(["init", "--help"]).output().await?;
-        Ok(String::from_utf8_lossy(&help.stdout).contains(flag))
-    }
-
-    /// Releases up to 0.4.0 do not start from cached copies.
-    fn check_files(&self) -> anyhow::Result<()> {
-        let saved = Configuration::load(&self.data).map(|it| it.values()).unwrap_or_default();
-        for name in Applied::load(&self.data).cached(&saved).keys() {
-            ensure!(
-                values::has_files(values::get(&saved, name)),
-                "the previous program needs the file of {name}, so nothing was changed: put it back, \
-                 or unset that setting"
-            );
-        }
-        Ok(())
-    }
-
-    /// Releases up to 0.3.0 take only the [`SecurityFlags`], and exit at any other.
-    pub(crate) async fn check_apiserver_args(&self, arguments: &[String]) -> anyhow::Result<()> {
-        if SecurityFlags::of(arguments).is_ok() {
-            return Ok(());
-        }
-        let mut command = tokio::process::Command::new(self.program());
-        // On a machine that is set up, it would ask its own previous program in turn.
-        command
-            .args(["init", "--dry-run", "--data-dir"])
-            .arg(self.data.join("unused"))
-            .kill_on_drop(true);
-        command.args(arguments.iter().map(|it| format!("--apiserver-arg={it}")));
-        let output = tokio::time::timeout(RESPONSE_TIMEOUT, command.output()).await??;
-        let said = String::from_utf8_lossy(&output.stderr);
-        match said.lines().find_map(|line| line.strip_prefix("kijabi: --apiserver-arg: ")) {
-            Some(why) => anyhow::bail!(
-                "the previous program refuses apiserver-args in machine.yaml, so nothing was changed: {why}"
-            ),
-            None => Ok(()),
-        }
-    }
-
-    /// 0.2.0 ignores policies from files, and does not start with webhooks from files.
-    async fn check_admission(&self, arguments: &[String]) -> anyhow::Result<()> {
-        let file = apiserver_args::parse(arguments).ok().and_then(|it| it.0.admission.config_file);
-        let Some(file) = file else { return Ok(()) };
-        let output =
-            tokio::process::Command::new(self.program()).arg("program-versions").output().await?;
-        let versions: Versions = serde_json::from_slice(&output.stdout)?;
-        ensure!(
-            Level::parse(&versions.kubernetes) >= Some(Level::new(37))
-                || !has_static_manifests(&file).context("nothing was changed")?,
-            "the previous program does not enforce staticManifestsDir, so nothing was changed: \
-             create those objects through the API, and remove that setting from {}",
-            file.display()
-        );
-        Ok(())
+        super::check_release(&self.program()).context("nothing was changed")
     }
 
     /// Reinstalls the previous binary and restarts the machine. The caller holds the lock.
@@ -299,36 +200,5 @@ impl Previous {
         repackaged.context(
             "the previous program runs, but dpkg lists the new one: install the old package",
         )
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn static_manifests_are_found_in_a_plugins_own_file_but_not_in_a_comment() {
-        let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join("admission.yaml");
-        fs::write(file.with_file_name("more.yaml"), "staticManifestsDir: /a").unwrap();
-        for (text, has) in [
-            ("plugins: [{name: a}, {configuration: {staticManifestsDir: /a}}]", true),
-            ("plugins: [{path: more.yaml}]", true),
-            ("plugins: [{configuration: {}}] # staticManifestsDir: /a", false),
-        ] {
-            fs::write(&file, text).unwrap();
-            assert_eq!(has_static_manifests(&file).unwrap(), has, "{text}");
-        }
-    }
-
-    #[test]
-    fn an_unreadable_configuration_does_not_count_as_one_without_static_manifests() {
-        let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join("admission.yaml");
-        assert!(has_static_manifests(&file).is_err());
-        for text in ["plugins: [{path: missing.yaml}]", "plugins: [{"] {
-            fs::write(&file, text).unwrap();
-            assert!(has_static_manifests(&file).is_err(), "{text}");
-        }
     }
 }

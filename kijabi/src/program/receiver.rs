@@ -5,7 +5,6 @@ use std::fs::File;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
@@ -14,6 +13,7 @@ use http::{HeaderValue, Method, Request, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use kijabi_agent::server::AdminHandler;
+use kijabi_common::release;
 use kijabi_common::tasks::{self, Shutdown};
 use semver::Version;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
@@ -24,8 +24,8 @@ use super::file::{self, Program};
 use super::install::{DPKG, Installation};
 use super::previous::{self, NONE_KEPT, Previous};
 use super::{
-    CANARY_PATH, DIGEST_HEADER, FAILURE, ORDERS_CANARY, OWN, PATH, PREVIOUS_PATH, State, Switch,
-    Task, Versions, guard,
+    CANARY_PATH, DIGEST_HEADER, FAILURE, OWN, PATH, PREVIOUS_PATH, State, Switch, Task, Versions,
+    guard,
 };
 use crate::machine::settings::Settings;
 
@@ -34,26 +34,17 @@ const VERSIONS_MAX: Duration = Duration::from_secs(30);
 const ORDER_BYTES_MAX: usize = 4 << 10;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 const ROLLBACK_LOCK_TIMEOUT: Duration = Duration::from_secs(30);
-/// Later than this after an upgrade, a request is not from the command that made it.
-const UPGRADE_AGE_MAX: Duration = Duration::from_secs(600);
 const USAGE_ERROR: i32 = 2;
 
 struct Receiver {
     data: PathBuf,
     running: OnceCell<Program>,
     switch: Shutdown,
-    /// Whether this process has been a canary, or was contacted by a command that requests one itself.
-    is_canary_settled: AtomicBool,
 }
 
 /// Once it triggers `switch`, the machine has to stop its roles and call [`execute_staged`].
 pub(crate) fn handler(data: &Path, switch: Shutdown) -> AdminHandler {
-    let receiver = Arc::new(Receiver {
-        data: data.to_owned(),
-        running: OnceCell::new(),
-        switch,
-        is_canary_settled: AtomicBool::new(false),
-    });
+    let receiver = Arc::new(Receiver { data: data.to_owned(), running: OnceCell::new(), switch });
     Arc::new(move |request| {
         let receiver = receiver.clone();
         // A request is completed, and keeps its lock, also if the command is interrupted.
@@ -89,8 +80,6 @@ impl Receiver {
         ensure!([PATH, CANARY_PATH, PREVIOUS_PATH].contains(&path), "unknown path");
         let settings = Settings::of_machine(data)?.1;
         if head.method == Method::GET {
-            self.is_canary_settled
-                .fetch_or(head.uri.query() == Some(ORDERS_CANARY), Ordering::Relaxed);
             return Ok(serde_json::to_string(&self.state(&settings).await?)?);
         }
         ensure!(
@@ -109,6 +98,8 @@ impl Receiver {
         match (&head.method, path) {
             (&Method::PUT, PATH) => {
                 let digest = head.headers.get(DIGEST_HEADER).cloned();
+                let digest =
+                    digest.context("the SHA-256 is missing: use a newer `kijabi upgrade`")?;
                 return Ok(serde_json::to_string(&stage(&installed, body, digest).await?)?);
             }
             (&Method::DELETE, PATH) => installed.discard()?,
@@ -119,19 +110,12 @@ impl Receiver {
             }
             (&Method::POST, CANARY_PATH) => {
                 settings.plane()?;
-                Task::Canary(Some(read_order(body).await?)).start(data, held.into()).await?;
+                Task::Canary(read_order(body).await?).start(data, held.into()).await?;
             }
             (&Method::POST, PATH) => {
                 let order: Switch = read_order(body).await?;
                 let staged = examine(installed.staged()).await.context("nothing is staged")?;
                 ensure!(staged.digest == order.digest, "another program is staged");
-                if installed.unverified().exists() {
-                    ensure!(
-                        versions_of(&installed.staged()).await?.kubernetes
-                            == Versions::own().kubernetes,
-                        "a change of Kubernetes' version needs the `kijabi upgrade` of a newer release"
-                    );
-                }
                 guard::start(&self.data, held, order.timeout).await?;
                 tracing::info!(sha256 = order.digest, "restarting with a new program");
                 self.switch.trigger();
@@ -143,22 +127,14 @@ impl Receiver {
 
     async fn state(&self, settings: &Settings) -> anyhow::Result<State> {
         let program = self.running.get_or_try_init(|| examine(OWN.into())).await?;
-        let held = super::lock(&self.data, Duration::ZERO).await.ok();
-        let (installed, mut is_busy) = (Installation::find(&self.data)?, held.is_none());
+        let is_busy = super::lock(&self.data, Duration::ZERO).await.is_err();
+        let installed = Installation::find(&self.data)?;
         ensure!(
             is_busy || !installed.is_on_trial(),
             "its last upgrade was cut off: restart kijabi there"
         );
         let kept = Previous::of(&self.data, &program.digest);
-        let unproven = kept
-            .as_ref()
-            .filter(|it| settings.control_plane.is_some() && !it.has_successor_passed());
-        if let Some(held) = held.filter(|_| unproven.is_some_and(|it| it.age() < UPGRADE_AGE_MAX))
-            && !self.is_canary_settled.swap(true, Ordering::Relaxed)
-        {
-            Task::Canary(None).start(&self.data, held.into()).await?;
-            is_busy = true;
-        }
+        let has_passed = kept.as_ref().is_some_and(Previous::has_successor_passed);
         let failed = kijabi_common::supervisor::failures().into_iter();
         let manager =
             if is_busy { None } else { tasks::blocking(move || installed.manager()).await? };
@@ -170,8 +146,8 @@ impl Receiver {
             is_busy,
             failure: super::failure(&self.data),
             kept_for: kept.as_ref().map(Previous::age),
-            has_passed: kept.as_ref().is_some_and(Previous::has_successor_passed),
-            is_unproven: unproven.is_some(),
+            has_passed,
+            is_unproven: settings.control_plane.is_some() && kept.is_some() && !has_passed,
             failed_roles: failed
                 .map(|(role, cause)| (role.to_owned(), format!("{cause:.500}")))
                 .collect(),
@@ -204,13 +180,12 @@ async fn receive(
     Ok(to.flush().await?)
 }
 
-/// Unpacks a file beside the installed program. It stays only if it runs here and is not older.
-///
-/// Nothing is run before its digest is checked. An older command tells that only in its [`Switch`].
+/// Unpacks a file beside the installed program. It stays only if it runs here, and is of this
+/// release or the next. Nothing is run before its digest is checked.
 async fn stage(
     installed: &Installation,
     body: Incoming,
-    digest: Option<HeaderValue>,
+    digest: HeaderValue,
 ) -> anyhow::Result<Versions> {
     let staged = async {
         installed.discard()?;
@@ -219,28 +194,14 @@ async fn stage(
         let (upload, at) = (installed.staging.join("upload"), installed.clone());
         let mut to = tokio::fs::File::create(&upload).await?;
         receive(body, file::BYTES_MAX as usize, &mut to).await.context("cannot save the file")?;
-        let has_digest = digest.is_some();
-        tasks::blocking(move || unpack(&at, &upload, digest)).await??;
-        if has_digest {
-            return versions_of(&installed.staged()).await;
-        }
-        File::create(installed.unverified())?;
-        Ok(Versions { kijabi: "(not checked before its turn)".to_owned(), ..Versions::own() })
+        tasks::blocking(move || unpack(&at, &upload, &digest)).await??;
+        versions_of(&installed.staged()).await
     };
     staged.await.inspect_err(|_| drop(installed.discard()))
 }
 
-fn unpack(
-    installed: &Installation,
-    upload: &Path,
-    digest: Option<HeaderValue>,
-) -> anyhow::Result<()> {
-    if let Some(digest) = digest {
-        ensure!(
-            digest == file::digest(upload)?,
-            "the file has changed since its SHA-256 was taken"
-        );
-    }
+fn unpack(installed: &Installation, upload: &Path, digest: &HeaderValue) -> anyhow::Result<()> {
+    ensure!(*digest == file::digest(upload)?, "the file has changed since its SHA-256 was taken");
     let mut program = File::create(installed.staged())?;
     file::unpack(upload, &mut program)?;
     program.set_permissions(std::fs::metadata("/proc/self/exe")?.permissions())?;
@@ -277,5 +238,6 @@ async fn versions_of(program: &Path) -> anyhow::Result<Versions> {
         "version {} is older than the running {old}; --rollback takes an upgrade back",
         new.kijabi
     );
+    release::check(&old, &new.kijabi).map_err(anyhow::Error::msg)?;
     Ok(new)
 }

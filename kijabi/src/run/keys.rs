@@ -186,12 +186,7 @@ pub(super) async fn on_worker(
             report(client, &settings.node_name, CA_ANNOTATION, &fingerprint).await?;
             return Ok(Then::Stay);
         }
-        // An API server of 0.2.0 cannot confirm anything, so with it no CA is added.
-        let (told, own) = (discovery::servers_ca(client).await?, pem::certificates(ca_pem)?);
-        let confirmed =
-            told.or_else(|| announced.iter().all(|it| own.contains(it)).then(|| wanted.clone()));
-        let confirmed = confirmed
-            .context("the API server is too old to confirm a new CA: upgrade the control plane")?;
+        let confirmed = discovery::servers_ca(client).await?;
         ensure!(
             pem::certificates(&confirmed)? == announced,
             "the ConfigMap kube-system/{CA_MAP} is ignored: the API server has other CAs"

@@ -43,7 +43,7 @@ pub(crate) async fn up(args: cli::Up, shutdown: Shutdown) -> anyhow::Result<()> 
     let node_name = args.node_name.clone().unwrap_or_else(component::host_name);
     crate::machine::layout::check_keys(&data, false)?;
     crate::machine::expiry::remove_postdated(&data)?;
-    // It outlives the store, whose own lock also keeps out a process of an earlier release.
+    // It outlives the store, whose own lock keeps out a second process until then.
     let mut claim = None;
     Assembly::run(OnError::Return, &shutdown, async |roles| {
         let store = store_config(&args, &data, &node_name);

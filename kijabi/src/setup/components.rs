@@ -1,4 +1,4 @@
-//! The settings that workers and machines of 0.3.0 find in `kubeadm-config`, beside kubeadm's own.
+//! The settings that joining machines find in `kubeadm-config`, beside kubeadm's own.
 
 use std::path::Path;
 

@@ -59,8 +59,7 @@ impl Joining<'_> {
         bootstrap_client(&server.to_string(), self.ca_pem, &self.token).ok()
     }
 
-    /// This machine's address as an API server sees it, if that reveals NAT. `None` from an older
-    /// server.
+    /// This machine's address as an API server sees it, if that reveals NAT.
     async fn seen_as(&self, server: SocketAddr) -> Option<IpAddr> {
         let request = http::Request::get("/kijabi/ca.crt").body(Vec::new().into()).ok()?;
         let answer =

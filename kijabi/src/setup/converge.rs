@@ -24,12 +24,11 @@ use crate::machine::table;
 use crate::machine::values::{self, Values, show};
 use crate::machine::{layout, pid, service, store_args, trial};
 use crate::process::say;
-use crate::program::previous::Previous;
 use crate::run::startup::{self, Start};
 use crate::run::turn::{self, when_idle};
 use crate::run::validate;
 
-/// A process that has not begun a trial by then is of an earlier release, or hangs.
+/// A process that has not begun a trial by then hangs, or runs a program that was replaced.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(45);
 
 pub(super) struct Request<'a> {
@@ -258,12 +257,6 @@ async fn check(now: &Configuration, edits: &Values, dry_run: bool) -> anyhow::Re
             "--etcd-arg quota-backend-bytes: the store has {size} bytes already"
         );
     }
-    if let Ok(previous) = Previous::of_installed(&now.data) {
-        let is_read = previous.check_apiserver_args(&plane.apiserver_args).await;
-        is_read.context("this needs `kijabi upgrade --finish` first")?;
-        let is_read = plane.archive.is_none() || previous.has_flag("--archive-dir").await?;
-        ensure!(is_read, "--archive-dir needs `kijabi upgrade --finish` first");
-    }
     if let Some(archive) = plane.archive.as_ref().filter(|_| edits.contains_key(table::ARCHIVE)) {
         let folder = Folder::open(&archive.folder, &archive.s3)?;
         folder.list().await.context("--archive-dir")?;
@@ -309,8 +302,10 @@ async fn plan(now: &Configuration, edits: &Values) -> anyhow::Result<Vec<String>
         let (nodes, mut machines) = (Api::<Node>::all(api::client(data).await?), Vec::new());
         for member in survey.members.iter().filter(|it| it.status.is_some() && !it.is_learner) {
             let asked = async { report::ask(data, &nodes.get(&member.name).await?, &[]).await };
-            let report = asked.await.with_context(|| format!("{} gives no report", member.name))?;
-            machines.push((member.name.clone(), report.and_then(|it| it.in_force)));
+            let in_force =
+                asked.await.and_then(|it| it.and_then(|it| it.in_force).context("no settings"));
+            let in_force = in_force.with_context(|| format!("{} gives no report", member.name))?;
+            machines.push((member.name.clone(), in_force));
         }
         let before = slot.revision;
         slot.read().await?;
@@ -322,9 +317,6 @@ async fn plan(now: &Configuration, edits: &Values) -> anyhow::Result<Vec<String>
     print("cluster", &unmet(&cluster), &cluster);
     let mut is_needed = !unmet(&cluster).is_empty() || !unmet(&now.values()).is_empty();
     for (name, in_force) in &machines {
-        let in_force = in_force.as_ref().with_context(|| {
-            format!("{name} runs an earlier release: upgrade it first; nothing was changed")
-        })?;
         let mut missing = unmet(in_force);
         if !missing.is_empty() {
             voters::check(&survey, name, Effect::Restart).context("nothing was changed")?;

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
+use kijabi_common::release::REMEDY;
 use kijabi_pki::StorePki;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_store_client::{Client as Store, initial_cluster};
@@ -42,9 +43,17 @@ pub(super) async fn join_store(
     };
     let access = access::client(servers.map(endpoint).collect(), Some(&store_pki));
     let own = format!("https://{}", SocketAddr::new(settings.node_ip, plane.store_peer_port));
+    reject_older_release(&access).await?;
     reject_live_member(&access, &settings.node_name, &own).await?;
     plane.store_joins = become_member(&access, &settings.node_name, &own).await?;
     say(format_args!("[join] the store knows this machine as a member"));
+    Ok(())
+}
+
+/// A store does not name its release, but the record of its role came with 0.5.0.
+async fn reject_older_release(access: &Store) -> anyhow::Result<()> {
+    let record = until_done(async || Ok(access.any().await?.record().await?)).await?;
+    ensure!(record.is_some(), "the cluster's release is too old for this program: {REMEDY}");
     Ok(())
 }
 

@@ -216,8 +216,6 @@ def test_an_administrators_chart_has_all_rights_and_no_tenant_gets_them(api, pri
     spec = {"chart": "x", "jobImage": image, "authSecret": {"name": "login"}}
     notes = api.helmcharts.create(named("web", spec=spec))["metadata"]["annotations"]
     moved = api.helmcharts.wait("web", lambda it: it["status"]["jobName"] != "helm-install-web")
-    # 0.2.0 takes up the charts of "kijabi", and would reinstall this one with the role edit.
-    assert moved["metadata"]["annotations"]["helmcharts.cattle.io/managed-by"] == "kijabi-kube-system"
     name = moved["status"]["jobName"].removeprefix("helm-install-")
     wait_log(system, name, f"install --namespace {api.namespace}")
     assert can(system, f"helm-{name}", "create", "namespaces") and api.serviceaccounts.names() == ["default"]

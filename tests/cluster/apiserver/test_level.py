@@ -79,21 +79,25 @@ def test_new_kinds_fields_and_defaults_come_when_the_level_rises(servers, old_st
     for server, limit in [(api, "2"), (pinned, None)]:
         assert server.pods.create(sized, dryRun="All")["spec"]["resources"]["limits"].get("cpu") == limit
 
-    # A master of 0.2.0 that joins sends no user agent.
+
+def test_a_master_whose_release_is_too_old_gets_no_keys(servers):
+    api = servers.apiserver()
     joiner = {"Impersonate-User": "system:bootstrap:abcdef", "Impersonate-Group": "system:bootstrappers"}
     subjects = [{"kind": "Group", "name": "system:bootstrappers"}]
     api.clusterrolebindings.create(
         named("a", subjects=subjects, roleRef={"kind": "ClusterRole", "name": "cluster-admin"})
     )
     path = api.within("kube-system").secrets.path("kubeadm-certs")
-    for server, agent in [(api, "kijabi"), (pinned, SKIP_HEADER)]:
-        eventually(
-            lambda: (
-                server.request("GET", path, False, headers=joiner | {"User-Agent": agent}).status_code == 404
-            )
-        )
-    with refused(403, "API level is 1.37"):
-        api.request("GET", path, headers=joiner | {"User-Agent": SKIP_HEADER})
+
+    def ask(agent):
+        return api.request("GET", path, False, headers=joiner | {"User-Agent": agent})
+
+    own = json.loads(run("kijabi", "program-versions"))["kijabi"]
+    for agent in (f"kijabi/{own}", "kubeadm/v1.37.4 (linux/amd64)"):
+        eventually(lambda: ask(agent).status_code == 404)
+    # 0.2.0 sends no user agent.
+    for agent, version in [("kijabi/0.4.0", "0.4.0"), (SKIP_HEADER, "0.2.0")]:
+        assert ask(agent).status_code == 403 and f"{version} cannot join" in ask(agent).text
 
 
 def test_the_flag_raises_the_level_for_all_servers_of_one_prefix(servers, old_store):

@@ -169,3 +169,19 @@ class Master:
 
     def kubectl(self, *arguments: str) -> str:
         return self.lab("exec", "m-k8s", "kubectl", f"--kubeconfig={self.data}/admin.conf", *arguments)
+
+
+def crc32c(data: bytes) -> bytes:
+    crc = 0xFFFFFFFF
+    for byte in data:
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
+    return (crc ^ 0xFFFFFFFF).to_bytes(4, "little")
+
+
+def rewrite(path: Path, **changes: object) -> None:
+    """Changes fields in one of a member's small files. `None` removes a field."""
+    fields = json.loads(path.read_bytes()[8:]) | changes
+    text = json.dumps({key: it for key, it in fields.items() if it is not None}).encode()
+    path.write_bytes(b"KJS1" + crc32c(text) + text)

@@ -1,14 +1,10 @@
-"""A cluster has one backup schedule, and no change, upgrade or rollback deletes what it would keep."""
-
-import os
-import shutil
+"""A cluster has one backup schedule, and no change deletes what it would keep."""
 
 import pytest
 import yaml
 
 from harness import eventually
 from life import long, troubles
-from life.model import OLDER
 from life.test_settings import grow, in_force, started
 from life.verdicts import complains
 
@@ -108,42 +104,3 @@ def test_a_master_that_was_off_and_a_restore_keep_the_longer_retention(cluster):
     third.stop()
     first.run(f"kijabi recover --force --from-backup {backup}")
     assert kept <= more(place, 4) and saved(first)["keep"] == 100
-
-
-@long
-@pytest.mark.skipif(OLDER not in os.environ, reason=f"{OLDER} names no older program")
-def test_released_masters_that_disagree_lose_no_backup_in_an_upgrade_and_its_rollback(cluster):
-    older, newer, place = os.environ[OLDER], shutil.which("kijabi"), cluster.lan.directory / "place"
-    cluster.program, flags = older, f"--backup-dir={place} --backup-every=3s"
-    first = cluster.found(f"{flags} --backup-keep=1000")
-    cluster.load.stop()
-    cluster.join(second := cluster.new_machine(), as_master=True, flags=f"{flags} --backup-keep=2")
-    cluster.join(third := cluster.new_machine(), as_master=True)
-    if saved(third):
-        pytest.skip("the older program has one schedule")
-
-    def run(program, *machines):
-        for machine in machines:
-            machine.install(program)
-            machine.restart()
-            eventually(lambda it=machine: it.run("kijabi status"), pause=1)
-
-    kept = more(place, 4)
-    run(newer, second)
-    first.stop()
-    assert kept <= (kept := more(place))
-    run(newer, first, third)
-    agree(cluster.masters, keep=1000)
-    assert "[settings] unchanged" in first.run(first.setup_command(f"kijabi init {flags} --backup-keep=1000"))
-    assert kept <= (kept := more(place))
-
-    run(older, third, second, first)
-    assert kept <= (kept := more(place))
-    # The earlier release changes one machine's, of which the cluster's settings know nothing.
-    third.run(f"kijabi settings set {flags} --backup-keep=2000")
-    run(newer, first)
-    agree([first], keep=2000)
-    # The new release changes it for the earlier one's machines, too.
-    first.run(f"kijabi settings set --backup-dir={place} --backup-every=4s")
-    agree(cluster.masters, keep=2000, every="4s")
-    assert kept <= more(place)

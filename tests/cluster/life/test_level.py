@@ -4,10 +4,8 @@ import os
 
 import pytest
 
-from apiserver import test_admission_manifests as manifests
 from apiserver.test_level import BUNDLES, SOURCES, level, projected
 from harness import eventually
-from harness.servers import Servers
 from harness.version import MINOR
 from life import checks, long
 from life.model import OLDER
@@ -76,18 +74,6 @@ def test_the_level_rises_only_when_the_way_back_is_given_up(cluster, releases): 
     assert pids == [it.pid() for it in cluster.machines]
     checks.check(cluster)
 
-    cluster.say("the older release comes back")
-    cluster.interruptions = 0
-    with pytest.raises(AssertionError, match="API level is 1.37"):
-        cluster.join(cluster.new_machine(), as_master=True)
-    assert len(cluster.status(first)["store"]["members"]) == 3
-    (third.directory / "bin/kijabi").unlink()
-    third.install(old)
-    third.restart()
-    eventually(
-        lambda: "drops fields of the cluster's API level" in str(cluster.status(first)["problems"]), pause=1
-    )
-
 
 def test_a_restored_cluster_has_the_level_of_its_backup(cluster, releases):  # noqa: F811
     (_, new), master, backups = releases, cluster.found(), cluster.lan.directory
@@ -98,18 +84,3 @@ def test_a_restored_cluster_has_the_level_of_its_backup(cluster, releases):  # n
     for name, wanted in [("before", before), ("after", MINOR)]:
         master.run(f"kijabi recover --force --from-backup {backups}/{name}")
         assert eventually(lambda: level(cluster.client())) == wanted
-
-
-def test_a_rollback_does_not_turn_policies_from_files_off(cluster, releases):  # noqa: F811
-    (old, new), files = releases, cluster.lan.enter_context(Servers())
-    manifests.write(files, manifests.policy(), manifests.BINDING)
-    master = cluster.found(f"--apiserver-arg={manifests.flag(files)}")
-    cluster.load.stop()
-    if level(cluster.client()) != "36":
-        pytest.skip(f"{OLDER} is not of Kubernetes 1.36")
-    master.run(f"kijabi upgrade {new}")
-    for flags in ("", "--local", "--dry-run"):
-        assert "staticManifestsDir" in refused(master, f"--rollback {flags}")
-    files.file("admission.json", "{apiVersion: apiserver.config.k8s.io/v1, kind: AdmissionConfiguration}")
-    master.run("kijabi upgrade --rollback")
-    assert runs(master, old)

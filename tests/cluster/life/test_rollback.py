@@ -10,7 +10,7 @@ import pytest
 from harness import eventually
 from harness.lab import run
 from harness.machines import compiled, kill
-from life import checks, long, programs, troubles
+from life import checks, long, programs
 from life.test_upgrade import impostor, refused, runs
 
 pytestmark = [long, pytest.mark.timeout(1800)]
@@ -69,8 +69,7 @@ def test_a_cluster_goes_there_and_back_under_writes(cluster, releases):
     assert all(runs(it, old) for it in cluster.machines)
 
     cluster.say("the installed command gets a canary, too")
-    flags = "--canary 20s" if "--canary" in second.run("kijabi upgrade --help") else ""
-    print(second.run(f"kijabi upgrade {new} {flags}"))
+    print(second.run(f"kijabi upgrade {new} --canary 20s"))
     assert all(runs(it, new) for it in cluster.machines) and leads(cluster, first)
     cluster.client().secrets.create({"metadata": {"name": "new"}, "data": {"a": "Yg=="}})
     lease = first.run(f"{ETCDCTL} lease grant 3600").split()[1]
@@ -143,7 +142,7 @@ def test_one_machine_goes_back_by_itself_until_the_upgrade_is_finished(cluster, 
 
 
 def test_only_the_last_upgrade_goes_back_and_never_for_an_operators_step(cluster, releases):
-    (old, new), master = releases, cluster.found()
+    (_, new), master = releases, cluster.found()
     cluster.load.stop()
     cluster.join(worker := cluster.new_machine(), as_master=False)
     master.run(f"{new} upgrade {new} --canary 0s")
@@ -171,9 +170,6 @@ def test_only_the_last_upgrade_goes_back_and_never_for_an_operators_step(cluster
     assert f"{worker} was no part of the last upgrade" in master.run("kijabi upgrade --rollback")
     assert "Nothing was changed" in refused(master, "--rollback")
     assert runs(master, new) and runs(worker, new)
-    if "--public-interface" not in worker.run(f"{old} init --help"):
-        worker.file("public-interfaces").write_text("wan")
-        assert "would open the cluster's ports" in refused(worker, "--rollback")
 
 
 def test_no_waiver_costs_the_scheduler_or_the_quorum(cluster, releases):
@@ -198,15 +194,10 @@ def test_no_waiver_costs_the_scheduler_or_the_quorum(cluster, releases):
     assert runs(first, new) and runs(second, new)
 
 
-def test_an_unfinished_upgrade_is_shown_and_goes_back_only_with_known_arguments(cluster, releases):
-    (old, new), master = releases, cluster.found()
+def test_an_unfinished_upgrade_is_shown(cluster, releases):
+    (_, new), master = releases, cluster.found()
     cluster.load.stop()
     master.run(f"{new} upgrade {new}")
     assert "kijabi upgrade --finish" in master.attempt("kijabi status")[1]
-    flag = "--tls-min-version=VersionTLS13"
-    troubles.configure(master, "apiserver-args", [flag])
-    eventually(lambda: master.run("kijabi status"), pause=1)
-    if "unexpected argument" in master.attempt(f"{old} init --dry-run --apiserver-arg={flag}")[1]:
-        assert "refuses apiserver-args" in refused(master, "--rollback")
     master.run("kijabi upgrade --finish")
     assert not cluster.status(master)["upgradeUnfinished"]

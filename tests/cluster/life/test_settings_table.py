@@ -142,34 +142,24 @@ def test_a_join_a_change_and_a_restore(cluster, table):
 
 @long
 def test_an_upgrade_and_its_rollback(cluster, table, releases):  # noqa: F811
-    # The earlier release has no archive.
-    table = [it for it in table if it["name"] != "archive-dir"]
-    (old, new), (first, second) = releases, found(cluster, table)
+    (_, new), (first, second) = releases, found(cluster, table)
     second.file("inherited/token-auth-file").write_text("own,guest,1\n")
     second.restart()
-    # An earlier release has the schedule only where it was given.
-    before = [saved(it, table) | {"backup-dir": saved(first, table)["backup-dir"]} for it in cluster.masters]
+    before = [saved(it, table) for it in cluster.masters]
 
     def admits(machine, token):
         ask = f"curl -sk --noproxy '*' -H 'Authorization: Bearer {token}' https://127.0.0.1:6443/api"
         return "APIVersions" in eventually(lambda: machine.run(ask))
 
-    is_older = first.attempt(f"{old} settings table")[0] != 0
     first.run(f"{new} upgrade {new} --canary=0s --skip {second}")
     for machine in cluster.masters:
         [difference] = [it for it in cluster.status(machine)["problems"] if "differ" in it]
         assert "--token-auth-file" in difference
-    if is_older:
-        assert "upgrade it first" in first.attempt("kijabi settings set --tls-san two.test")[1]
     first.run(f"{new} upgrade {new} --canary=0s")
     assert [saved(it, table) for it in cluster.masters] == before
     assert admits(first, "t1") and admits(second, "own") and not admits(second, "t1")
     assert in_force(second)["apiserver-arg:token-auth-file"]["source"] == "machine"
 
-    if is_older:
-        assert "upgrade --finish" in first.attempt("kijabi settings set --apiserver-arg profiling=false")[1]
-    if "--archive-dir" not in first.run(f"{old} init --help"):
-        assert "upgrade --finish" in first.attempt("kijabi settings set --archive-dir /run/archive")[1]
     first.run(
         f"kijabi settings set {flags([it for it in table if it['scope'] == 'cluster' and not it['fixed']], 1)}"
     )

@@ -68,10 +68,8 @@ def test_an_upload_is_not_run_before_its_digest_is_checked(cluster, master):
     right, wrong = hashlib.sha256(program.read_bytes()).hexdigest(), "0" * 64
     order = """-d '{"digest": "%s", "timeout": {"secs": 1, "nanos": 0}}'"""
     assert "has changed" in send(f"-T {program} -H 'kijabi-sha256: {wrong}'")
-    assert "not checked" in send(f"-T {program}")
-    assert "another program" in send(order % wrong)
+    assert "SHA-256 is missing" in send(f"-T {program}")
+    assert "nothing is staged" in send(order % right)
     assert not ran.exists()
-    assert "is not Kijabi" in send(order % right)
-    ran.unlink()
     assert "is not Kijabi" in send(f"-T {program} -H 'kijabi-sha256: {right}'")
     assert ran.exists()

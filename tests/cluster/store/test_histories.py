@@ -1,4 +1,4 @@
-"""Machines that miss a takeover or a restore. KIJABI_OLDER_BINARY names version 0.2.0 or a later one."""
+"""Machines that miss a takeover or a restore. KIJABI_OLDER_BINARY names the previous release."""
 
 import os
 import random

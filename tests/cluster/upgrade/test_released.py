@@ -9,6 +9,7 @@ import signal
 import subprocess
 import tarfile
 
+import grpc
 import pytest
 
 from harness import eventually, lab, peer_calls
@@ -26,10 +27,12 @@ from harness.released import (
     client_of,
     command_line,
     hollow_cluster_in,
+    rewrite,
     served,
     wait_for_history,
 )
 from harness.servers import Servers
+from tools.stages.table import PREVIOUS
 
 
 def recordings(name):
@@ -121,13 +124,23 @@ def test_saved_test_cluster_starts(release, tmp_path):
     assert lab.run("kijabi", "test-cluster", f"--from={tmp_path}/saved", "--", *read) == b64("sesame")
 
 
-@recordings("peer-calls.json.xz")
-def test_a_member_follows_an_earlier_leader(release):
-    recording = json.loads(lzma.decompress(release.read_bytes()))
+def follow(release):
+    """The keys of a member that has got the calls of this release's leader, and those of the leader."""
+    recording = json.loads(lzma.decompress((DATA / release / "peer-calls.json.xz").read_bytes()))
     # The member dials the recorded ports, so it gets a network of its own.
     with Lan(), Servers() as servers:
         ip("link set lo up")
-        assert peer_calls.replay(servers, recording, servers.directory / "member") == recording["keys"]
+        return peer_calls.replay(servers, recording, servers.directory / "member"), recording["keys"]
+
+
+def test_a_member_follows_a_leader_of_the_previous_release():
+    found, expected = follow(PREVIOUS[:7])
+    assert found == expected
+
+
+def test_a_member_takes_no_entries_from_a_leader_that_names_no_history():
+    with pytest.raises(grpc.RpcError, match="one release at a time"):
+        follow("ce9cb62")
 
 
 def test_version_and_status_name_the_commit():
@@ -138,27 +151,10 @@ def test_version_and_status_name_the_commit():
     assert json.loads(described)["machine"].items() >= {"version": version, "commit": commit}.items()
 
 
-def crc32c(data):
-    crc = 0xFFFFFFFF
-    for byte in data:
-        crc ^= byte
-        for _ in range(8):
-            crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
-    return (crc ^ 0xFFFFFFFF).to_bytes(4, "little")
-
-
-def set_format(directory, version):
-    """Rewrites a store directory's identity with this format, or without one."""
-    identity = directory / "member" / "identity"
-    fields = json.loads(identity.read_bytes()[8:]) | {"format": version}
-    text = json.dumps({key: it for key, it in fields.items() if it is not None}, separators=",:").encode()
-    identity.write_bytes(b"KJS1" + crc32c(text) + text)
-
-
 def test_store_directory_of_2053a34_opens(servers):
     release = DATA / "a474df4/store.json"
     directory = unpacked(release, servers)
-    set_format(directory, None)
+    rewrite(directory / "member/identity", format=None)
     assert_has_everything(Member(servers, directory), release)
 
 
@@ -209,7 +205,7 @@ def assert_refused(directory, message, command):
 @releases
 def test_newer_store_directory_is_refused_unchanged(release, servers):
     directory = unpacked(release, servers)
-    set_format(directory, 99)
+    rewrite(directory / "member/identity", format=99)
     for command in (["store"], ["store", "--force-new-cluster"], ["export", servers.directory / "out"]):
         assert_refused(directory, "a newer version of Kijabi (format 99", command)
 

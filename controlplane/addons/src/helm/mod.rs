@@ -30,8 +30,7 @@ use crate::definitions;
 /// Names the controller that a chart belongs to.
 pub(crate) const MANAGED_BY: &str = "helmcharts.cattle.io/managed-by";
 pub(crate) const MANAGER: &str = "kijabi";
-/// Replaces `MANAGER` once a chart's Job has moved, so that 0.2.0 leaves the chart alone: that
-/// version would upgrade it with the role `edit`, fail, and uninstall the release.
+/// Releases up to 0.5.0 wrote this in place of `MANAGER` when they moved a chart's Job.
 const MANAGER_OF_MOVED: &str = "kijabi-kube-system";
 pub(crate) const FINALIZER: &str = "kijabi.io/uninstall";
 const UNMANAGED: &str = "helmcharts.helm.cattle.io/unmanaged";

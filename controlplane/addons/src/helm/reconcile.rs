@@ -5,7 +5,7 @@ use kijabi_client::events::EventType;
 use serde_json::{Value, json};
 
 use super::plan::{self, Chart, HASH, HostSettings, LOGINS};
-use super::{FINALIZER, MANAGED_BY, MANAGER, MANAGER_OF_MOVED, failure, get_owned, records};
+use super::{FINALIZER, MANAGED_BY, MANAGER, failure, get_owned, records};
 use crate::api::{self, Api, items, path_of, text};
 use crate::definitions::TRUST_RELEASE;
 
@@ -87,9 +87,7 @@ impl Release<'_> {
                 return other.retire(&earlier).await;
             }
         }
-        if self.chart.is_elevated {
-            self.annotate(MANAGED_BY, MANAGER_OF_MOVED).await?;
-        } else if self.is_approved {
+        if self.is_approved && !self.chart.is_elevated {
             return self.run_limited(&job).await.map_err(|why| {
                 anyhow!(
                     "{why}. helm has the role edit; for cluster-admin, check `helm get all` of each \
@@ -335,15 +333,6 @@ impl Release<'_> {
         };
         let propagation = if like["kind"] == "Job" { "Foreground" } else { "Background" };
         self.api.delete(&path, text(&found["metadata"]["uid"]), propagation).await.map(|()| true)
-    }
-
-    async fn annotate(&self, key: &str, value: &str) -> Result<()> {
-        let metadata = &self.chart.object["metadata"];
-        if metadata["annotations"][key] == value {
-            return Ok(());
-        }
-        let patch = json!({"metadata": {"uid": metadata["uid"], "annotations": {key: value}}});
-        self.api.merge(&path_of(self.chart.object), &patch).await.map(drop)
     }
 
     async fn set_finalizer(&self, is_wanted: bool) -> Result<()> {

@@ -1,7 +1,7 @@
 //! Keeps tenants from writing helm's records of a release that is installed as `cluster-admin`.
 //!
 //! helm keeps them in the target namespace, and runs the hooks and deletes the objects that they name.
-//! An admission policy guards them, which the API servers of older releases enforce, too.
+//! An admission policy guards them.
 
 use std::time::Duration;
 

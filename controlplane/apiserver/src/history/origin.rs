@@ -1,7 +1,6 @@
 //! Where a write comes from: its program, the action that it is a part of, and an impersonator.
 //!
 //! All three are kept in the author's `client`, separated by spaces, which no program's name has.
-//! Servers of earlier releases so record them unchanged.
 
 use kijabi_history::Author;
 

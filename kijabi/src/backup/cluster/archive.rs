@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::settings::Cluster;
 
-/// The format version. A backup without a history uses version 1, which earlier releases read.
+/// The format version. Version 1 has no history.
 const VERSION: u32 = 2;
 const DESCRIPTION: &str = "cluster.yaml";
 const SNAPSHOT: &str = "store.snapshot";
@@ -66,7 +66,7 @@ impl Contents {
 impl Description {
     pub(super) fn new(node_name: &str, cluster: Cluster, cert_extra_sans: Vec<String>) -> Self {
         Self {
-            version: 1,
+            version: VERSION,
             kijabi: env!("CARGO_PKG_VERSION").into(),
             time: kijabi_client::time::now().to_string(),
             node_name: node_name.into(),
@@ -117,9 +117,7 @@ fn write_whole(to: &Path, contents: &Contents, snapshot: &Path) -> anyhow::Resul
     let mut archive = tar::Builder::new(io::BufWriter::with_capacity(BUFFER_BYTES, file));
     let mut sums = String::new();
     let history = File::open(history_beside(snapshot)).ok();
-    let version = contents.description.version.max(if history.is_some() { VERSION } else { 1 });
-    let description = Description { version, ..contents.description.clone() };
-    let description = serde_saphyr::to_string(&description)?;
+    let description = serde_saphyr::to_string(&contents.description)?;
     add(&mut archive, &mut sums, DESCRIPTION, description.len() as u64, description.as_bytes())?;
     for (name, bytes) in &contents.files {
         add(&mut archive, &mut sums, name, bytes.len() as u64, bytes.as_slice())?;

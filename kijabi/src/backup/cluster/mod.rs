@@ -224,7 +224,7 @@ fn files(data: &Path, keys: key_files::Files) -> anyhow::Result<BTreeMap<String,
         (text.len() as u64 <= archive::TEXT_BYTES_MAX).then(|| (name.to_owned(), text.into_bytes()))
     });
     let mut handover = Handover::of(data)?;
-    // It is a file of its own, as 0.3.0 expects.
+    // The backup has it as a file of its own.
     handover.values.remove(table::SCHEDULER);
     // A clone must not write among the original's backups.
     handover.backups_to = setting::of(&handover.values)?.map(|it| it.folder.to_string());

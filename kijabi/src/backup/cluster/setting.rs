@@ -1,8 +1,8 @@
 //! The backup schedule as one of the cluster's settings.
 //!
 //! Unlike other settings, it has no overrides: all machines prune the same destination, so the
-//! shortest retention would win. `machine.yaml` has a copy, which an earlier release follows after a
-//! rollback. An edit of that copy changes the cluster's schedule.
+//! shortest retention would win. `machine.yaml` has a copy, and an edit of that copy changes the
+//! cluster's schedule.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use serde::Deserialize as _;
 use serde_json::json;
 
 use super::destination::Destination;
-use super::legacy::Published;
+use super::legacy::{self, Published};
 use super::{every, record, retention};
 use crate::cluster::rollout::{Rollout, Slot};
 use crate::machine::applied::Applied;
@@ -104,8 +104,8 @@ pub(crate) async fn reconcile(
         slot.write(rollout).await?;
         tracing::info!("the cluster's backup schedule is {}", shown(cluster.as_ref()));
     }
-    if let Some(published) = published {
-        published.align(slot, cluster.as_ref()).await?;
+    if published.is_some() {
+        slot.store.delete(legacy::KEY).await?;
     }
     if let Some(document) = &mut applied.document {
         document.values.remove(BACKUP);

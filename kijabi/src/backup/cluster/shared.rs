@@ -152,8 +152,6 @@ pub(crate) async fn unschedule(data: &Path) -> anyhow::Result<()> {
         slot.write(&mut rollout).await?;
     }
     slot.store.delete(record::KEY).await?;
-    say(format_args!(
-        "the schedule has ended, unless a machine of an earlier release has `backup` in its machine.yaml"
-    ));
+    say(format_args!("the schedule has ended"));
     Ok(())
 }

@@ -1,13 +1,13 @@
 //! Migrates the settings found only in the old cluster's objects: its version, kubeadm's
 //! configuration, and taints.
 
+use kijabi_common::release;
 use kijabi_model::well_known::CONTROL_PLANE;
 use kijabi_server::backup::Import;
 use serde_json::Value;
 
 use super::ledger::{Ledger, Outcome};
 use crate::cli::machine::Init;
-use crate::cluster::skew;
 use crate::machine::node_flags::CONTROL_PLANE_TAINT;
 use crate::migrate::{decode, kubeadm};
 
@@ -38,7 +38,7 @@ pub(super) fn carry(ledger: &mut Ledger, args: &mut Init, objects: &[Value]) {
         (kijabi_agent::KUBELET_VERSION, args.from_kubeadm.as_deref().and_then(kubeadm::version));
     let nodes = objects.iter().filter_map(|it| it["status"]["nodeInfo"]["kubeletVersion"].as_str());
     if let Some(newer) =
-        nodes.chain(server.as_deref()).find(|it| skew::parse(it) > skew::parse(own))
+        nodes.chain(server.as_deref()).find(|it| release::parse(it) > release::parse(own))
     {
         let why = format!(
             "the old cluster has {newer:?} and Kijabi {own}: objects would lose their newer fields"

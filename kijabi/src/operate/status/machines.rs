@@ -26,7 +26,7 @@ const ASKING_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Reporter {
     pub(super) name: String,
     pub(super) control_plane: bool,
-    /// `None` without an error means that it runs an earlier release.
+    /// `None` without an error means that its agent runs alone.
     pub(super) report: Option<Report>,
     pub(super) error: Option<String>,
 }

@@ -45,16 +45,10 @@ pub(super) fn text(report: &Report) -> String {
     add(head, nodes.unwrap_or_else(|| "unknown".to_owned()));
     if !report.machines.is_empty() {
         add("Reports:", reports(&report.machines));
-        let older = report.machines.iter().filter(|it| it.report.is_none() && it.error.is_none());
-        let older: Vec<_> = older.map(|it| it.name.as_str()).collect();
-        if !older.is_empty() {
-            add(
-                "",
-                format!(
-                    "an earlier release, or an agent alone, runs on {}",
-                    super::problem::listed(&older)
-                ),
-            );
+        let alone = report.machines.iter().filter(|it| it.report.is_none() && it.error.is_none());
+        let alone: Vec<_> = alone.map(|it| it.name.as_str()).collect();
+        if !alone.is_empty() {
+            add("", format!("an agent alone runs on {}", super::problem::listed(&alone)));
         }
     }
     if let Some(first) = &report.certificate {

@@ -6,7 +6,6 @@ use std::path::Path;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::{clock, ip};
-use kijabi_model::version::Level;
 use kube::ResourceExt as _;
 
 use super::problem::Severity::{self, Critical, Warning};
@@ -85,7 +84,6 @@ pub(super) fn find(
         let problem = Problem::new(Kind::FloatingAddress, Critical, message, remedy);
         found.push(Problem { machine: floating.holder.clone(), ..problem });
     }
-    found.extend(below_level(report).map(|(address, problem)| at(address, problem)));
     found.extend(of_nodes(report, settings));
     found
 }
@@ -109,18 +107,6 @@ pub(super) fn of_next_start(report: &Report, data: &Path) -> Vec<Problem> {
         Ok(refusals) => refusals.into_iter().map(warning).collect(),
         Err(why) => vec![problem("this machine would not start again", why)],
     }
-}
-
-/// API servers that are too old for the cluster's data. One of 0.2.0 does not notice that itself.
-fn below_level(report: &Report) -> impl Iterator<Item = (SocketAddr, Problem)> {
-    let level = report.api_servers.iter().filter_map(|it| it.level).max();
-    report.api_servers.iter().filter_map(move |server| {
-        let (address, own) = (server.address, Level::parse(server.version.as_ref()?)?);
-        let level = level.filter(|level| own < *level)?;
-        let message = format!("API server {address} is of Kubernetes {own} and drops fields of the cluster's API level {level}");
-        let remedy = "install the other masters' version of kijabi there, and restart it";
-        Some((address, Problem::new(Kind::ApiServer, Critical, message, remedy)))
-    })
 }
 
 fn of_nodes(report: &Report, settings: Option<&Settings>) -> Vec<Problem> {

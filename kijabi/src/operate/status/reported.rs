@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Node;
 
 use super::machines::Reporter;
 use super::problem::{Kind, Problem, Severity, listed};
-use crate::cluster::legacy_formats::{NAMES, Reported};
+use crate::cluster::report::{NAMES, Reported};
 use crate::machine::reachability::{self, Port, Target};
 use crate::machine::{api, store_args};
 
@@ -136,12 +136,10 @@ pub(super) fn of_distance(machines: &[Reporter], flags: &[String]) -> Option<Pro
 /// One problem for each setting in which the control plane machines differ.
 pub(super) fn of_settings(machines: &[Reporter], nodes: &[Node]) -> Vec<Problem> {
     let masters = machines.iter().filter(|it| it.control_plane);
-    let reports: Vec<_> = masters.filter_map(|it| Some((&*it.name, it.report.as_ref()?))).collect();
-    // Machines of 0.3.0 do not tell what they have disabled.
-    let all_tell = reports.iter().all(|it| it.1.in_force.is_some());
+    let reports = masters.filter_map(|it| Some((&*it.name, it.report.as_ref()?)));
     let mut masters = Vec::<(&str, Reported)>::new();
     for (name, report) in reports {
-        let names = report.in_force.iter().flatten().filter(|_| all_tell);
+        let names = report.in_force.iter().flatten();
         let disabled = names.filter_map(|it| it.0.strip_prefix("disable")?.get(1..));
         let disabled = disabled.map(|it| it.replace("traefik", "ingress")).collect();
         let mut values = report.settings.clone();

@@ -13,24 +13,18 @@ use kube::ResourceExt as _;
 use tokio::time::{sleep, timeout};
 
 use super::remote::Remote;
-use super::{POLL, lead, list_nodes, plan};
+use super::{POLL, lead, list_nodes};
 use crate::machine::settings::Settings;
 use crate::machine::{layout, pid};
 use crate::program::previous::Previous;
 use crate::program::{Canary, guard};
 
-/// The 0.2.0 command requests no canary, but waits two minutes or more for a busy machine.
-const UNASKED: Canary = Canary {
-    duration: Duration::from_secs(90),
-    timeout: Duration::from_secs(90),
-    ignores_roles: false,
-};
 /// The timeout of one check, which may include a handover of the Leases.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many checks, about a second apart, may find a failed role. One restart causes fewer.
 const FAILURES_MAX: u32 = 8;
 
-pub(super) async fn run(data: &Path, order: Option<Canary>) -> anyhow::Result<()> {
+pub(super) async fn run(data: &Path, order: Canary) -> anyhow::Result<()> {
     let (settings, kept) = (Settings::of_machine(data)?.1, Previous::of_installed(data)?);
     let outcome = tokio::select! {
         () = crate::program::rollback_is_waiting(data) => return Ok(()),
@@ -64,28 +58,10 @@ async fn exit(data: &Path) -> anyhow::Result<()> {
 }
 
 /// Returns for how long the machine has led.
-async fn try_out(
-    data: &Path,
-    settings: &Settings,
-    order: Option<Canary>,
-) -> anyhow::Result<Duration> {
+async fn try_out(data: &Path, settings: &Settings, order: Canary) -> anyhow::Result<Duration> {
     let nodes = list_nodes(data).await?;
     let own = nodes.iter().find(|it| it.name_any() == settings.node_name);
     let own = Remote::new(data, own.context("its Node is gone")?).await?;
-    let order = match order {
-        Some(order) => order,
-        None if nodes.len() == 1 => Canary { duration: Duration::ZERO, ..UNASKED },
-        None => {
-            let program = own.state().await?.program;
-            for node in nodes.iter().filter(|it| plan::is_master(it)) {
-                let state = async { Remote::new(data, node).await?.state().await }.await;
-                if state.is_ok_and(|it| it.program == program && it.has_passed) {
-                    return Ok(Duration::ZERO);
-                }
-            }
-            UNASKED
-        }
-    };
     tracing::info!(duration = ?order.duration, "this machine is the upgrade's canary");
     let trouble = RefCell::new(Some("it does not answer".to_owned()));
     tokio::select! {

@@ -1,4 +1,4 @@
-//! Transfers store leadership and the leader election Leases to this machine, from any release.
+//! Transfers store leadership and the leader election Leases to this machine.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -19,8 +19,8 @@ use futures::future::join_all;
 use http::Method;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_bucket::Location;
-use kijabi_common::clock;
 use kijabi_common::tasks::Shutdown;
+use kijabi_common::{clock, release};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 
@@ -40,6 +40,8 @@ const POLL: Duration = Duration::from_secs(1);
 const QUIET: Duration = Duration::from_secs(20);
 /// How long a machine may take after a trial to install the new binary or restart the old one.
 const SETTLE_MAX: Duration = Duration::from_secs(120);
+/// How long a skipped machine, which is often off, has to name its version.
+const SKIPPED_TIMEOUT: Duration = Duration::from_secs(3);
 
 struct Step<'a> {
     node: &'a Node,
@@ -52,6 +54,8 @@ struct Plan<'a> {
     steps: Vec<Step<'a>>,
     /// The control plane machines that have the program already.
     upgraded: Vec<(Remote, State)>,
+    /// The name and version of each machine that answers, including those that are left out.
+    versions: Vec<(String, String)>,
 }
 
 /// Runs `kijabi upgrade-task`.
@@ -94,12 +98,13 @@ pub(crate) async fn upgrade(args: Upgrade) -> anyhow::Result<()> {
         let (name, added) = (node.name_any(), plan.add(&args, node, &releases).await);
         added.map_err(|why| anyhow!("{name}: {why:#}; --skip {name} leaves it out"))?;
     }
+    plan.check_versions(release::OWN)?;
     if plan.steps.is_empty() {
         say(format_args!("[upgrade] nothing to do"));
         return Ok(());
     }
     let outcome = async {
-        stage(&nodes, &plan.steps).await?;
+        stage(&nodes, &plan).await?;
         if args.dry_run {
             say(format_args!("[dry-run] nothing was changed"));
             return Ok(());
@@ -142,6 +147,10 @@ impl<'a> Plan<'a> {
             Ok(())
         };
         if args.skip.contains(&node.name_any()) {
+            let asked = async { Remote::new(&args.data.data_dir, node).await?.state().await };
+            if let Ok(Ok(state)) = tokio::time::timeout(SKIPPED_TIMEOUT, asked).await {
+                self.versions.push((node.name_any(), state.versions.kijabi));
+            }
             return tell("is skipped");
         }
         let remote = Remote::new(&args.data.data_dir, node).await?;
@@ -149,6 +158,7 @@ impl<'a> Plan<'a> {
         let is_busy = remote.state().await.is_ok_and(|it| it.is_busy);
         let more = if is_busy { args.canary } else { Duration::ZERO };
         let state = settled(&remote, args.timeout.saturating_add(more)).await?;
+        self.versions.push((node.name_any(), state.versions.kijabi.clone()));
         if state.has_opted_out {
             return tell("has opted out, and keeps its program");
         }
@@ -167,14 +177,23 @@ impl<'a> Plan<'a> {
         }
         tell("runs this program already")
     }
+
+    /// Fails if any machine may not run beside a program of this version.
+    fn check_versions(&self, version: &str) -> anyhow::Result<()> {
+        self.versions.iter().try_for_each(|(name, running)| {
+            release::check(running, version)
+                .map_err(|why| anyhow!("{name}: {why}; nothing was changed"))
+        })
+    }
 }
 
-async fn stage(nodes: &[Node], steps: &[Step<'_>]) -> anyhow::Result<()> {
-    let is_upgraded = |node: &Node| steps.iter().any(|it| std::ptr::eq(it.node, node));
-    for Step { node, remote, release } in steps {
+async fn stage(nodes: &[Node], plan: &Plan<'_>) -> anyhow::Result<()> {
+    let is_upgraded = |node: &Node| plan.steps.iter().any(|it| std::ptr::eq(it.node, node));
+    for Step { node, remote, release } in &plan.steps {
         let refused = |why: String| anyhow!("{}: {why}; nothing was changed", remote.name);
-        let staged = remote.stage(release.read()?, &release.digest).await;
+        let staged = remote.stage(std::fs::read(&release.path)?, &release.digest).await;
         let new: Versions = staged.map_err(|error| refused(format!("{error:#}")))?;
+        plan.check_versions(&new.kijabi)?;
         for other in nodes {
             let fits = plan::check_skew(node, &new.kubernetes, other, is_upgraded(other));
             fits.map_err(|why| refused(format!("version skew with {}: {why}", other.name_any())))?;

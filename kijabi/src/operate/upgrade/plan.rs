@@ -44,14 +44,6 @@ impl Release {
         ));
         Ok(Self { path: path.to_owned(), digest, program })
     }
-
-    /// The bytes that were verified. A machine of 0.2.0 runs what it is sent without comparing.
-    pub(super) fn read(&self) -> anyhow::Result<Vec<u8>> {
-        let bytes = std::fs::read(&self.path)?;
-        let (digest, _) = file::copy(&mut &bytes[..], &mut sink())?;
-        ensure!(digest == self.digest, "{} has changed since it was checked", self.path.display());
-        Ok(bytes)
-    }
 }
 
 /// The file for a machine; `None` if it runs that program already.

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use crate::machine::{layout, reachability};
 use crate::process::component;
-use crate::program::{DIGEST_HEADER, ORDERS_CANARY, PATH, State, Versions};
+use crate::program::{DIGEST_HEADER, PATH, State, Versions};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(1_800);
@@ -34,7 +34,8 @@ impl Remote {
     }
 
     pub(super) async fn state(&self) -> anyhow::Result<State> {
-        let request = http::Request::get(format!("{PATH}?{ORDERS_CANARY}"));
+        // Without the parameter, a machine of 0.5.0 may start a canary that nobody has ordered.
+        let request = http::Request::get(format!("{PATH}?orders-canary"));
         self.send(request.body(Vec::new().into())?, RESPONSE_TIMEOUT).await
     }
 
@@ -72,7 +73,7 @@ impl Remote {
         match tokio::time::timeout(patience, answer).await.context("no answer")?? {
             (StatusCode::OK, text) => Ok(serde_json::from_slice(&text)?),
             (StatusCode::NOT_FOUND, _) => {
-                bail!("it runs a kubelet, `kijabi agent` or a release without `kijabi upgrade`")
+                bail!("it runs a kubelet, `kijabi agent` or a release that is too old")
             }
             (_, text) => {
                 bail!("{}", String::from_utf8_lossy(&text).trim().replace(char::is_control, " "))

@@ -63,7 +63,7 @@ async fn everywhere(
 ) -> anyhow::Result<()> {
     check_skipped(args, &nodes)?;
     nodes.retain(|it| !args.skip.contains(&it.name_any()));
-    // Nodes must not be newer than the API servers. This machine's old program may lack the command.
+    // Nodes must not be newer than the API servers. This machine, which leads the rollback, is last.
     nodes.sort_by_key(|it| (plan::is_master(it), it.name_any() == own));
     let (mut machines, mut left) = (Vec::new(), Vec::new());
     for node in &nodes {

@@ -81,16 +81,6 @@ impl LogIndex {
         }
     }
 
-    /// The last entry of a term before `term`, or the purged one if there is none.
-    pub(crate) fn last_before(&self, term: u64) -> Option<LogId> {
-        // Terms are non-decreasing.
-        let count = self.slots.partition_point(|slot| slot.term < term);
-        match count.checked_sub(1) {
-            Some(at) => Some(LogId { term: self.slots[at].term, index: self.first + at as u64 }),
-            None => self.hard_state.purged.filter(|purged| purged.term < term),
-        }
-    }
-
     /// Whether `id` is in the log or is the last purged entry.
     pub(crate) fn has(&self, id: LogId) -> bool {
         let slot = id.index.checked_sub(self.first).and_then(|at| self.slots.get(at as usize));

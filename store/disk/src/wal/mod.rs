@@ -356,11 +356,6 @@ impl Wal {
         self.0.shared.inner.lock().log_index.last()
     }
 
-    /// The last entry of a term before `term`, or the purged one if there is none.
-    pub fn last_before(&self, term: u64) -> Option<LogId> {
-        self.0.shared.inner.lock().log_index.last_before(term)
-    }
-
     /// Whether `id` is in the log or is the last purged entry.
     pub fn has(&self, id: LogId) -> bool {
         self.0.shared.inner.lock().log_index.has(id)

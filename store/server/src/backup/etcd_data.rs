@@ -69,7 +69,7 @@ pub(crate) enum Comparison {
     Different(&'static str),
     /// A digest is still being computed.
     Pending,
-    /// They have no revision in common, or one runs an earlier version of Kijabi.
+    /// They have no revision in common.
     Impossible,
 }
 

@@ -39,7 +39,7 @@ pub(crate) struct LogReport {
     pub(crate) members: Members,
     pub(crate) committed: EntryId,
     pub(crate) committed_members: Members,
-    /// Earlier versions do not send it.
+    /// `None` for a restored member, which has no database of etcd.
     pub(crate) data: Option<DatabaseSummary>,
 }
 

@@ -40,9 +40,6 @@ struct Status {
     level: Level,
     /// The leader has found that every quorum includes a full member.
     refuses_writes: bool,
-    /// The leader is of a version that knows nothing of full disks, and would never let a paused
-    /// member take the deletions that free it.
-    has_older_leader: bool,
     /// On the leader, the followers whose entries are purged, with the term in which that showed.
     awaiting_snapshot: BTreeMap<MemberId, Term>,
     /// On the leader, the followers that last said they were full.
@@ -55,9 +52,8 @@ struct Status {
 
 impl Status {
     fn is_paused(&self) -> bool {
-        let is_needed = self.refuses_writes || self.has_older_leader;
         self.level == Level::Exhausted
-            || (self.level == Level::Full && (self.is_starved || !is_needed))
+            || (self.level == Level::Full && (self.is_starved || !self.refuses_writes))
     }
 }
 
@@ -190,16 +186,6 @@ impl DiskSpace {
         }
     }
 
-    /// Takes what a heartbeat says about writes; an older leader says nothing.
-    pub(crate) fn follow(&self, refuses_writes: Option<bool>) {
-        let told = (refuses_writes.unwrap_or(false), refuses_writes.is_none());
-        self.0.status.send_if_modified(|status| {
-            let before = (status.refuses_writes, status.has_older_leader);
-            (status.refuses_writes, status.has_older_leader) = told;
-            before != told
-        });
-    }
-
     pub(crate) fn awaits_snapshot(&self, peer: MemberId, term: Term) -> bool {
         self.0.status.borrow().awaiting_snapshot.get(&peer) == Some(&term)
     }
@@ -293,16 +279,6 @@ mod tests {
         assert!(!is_granted(&space, Purpose::Quorum, 60, 59).await && space.is_paused());
         publish(&space, Level::Full, 60);
         assert!(!space.is_paused());
-    }
-
-    #[test]
-    fn under_an_older_leader_a_full_follower_neither_pauses_nor_refuses_writes() {
-        let space = DiskSpace::new(1 << 20);
-        publish(&space, Level::Full, 0);
-        space.follow(None);
-        assert!(!space.is_paused() && !space.refuses_writes());
-        space.follow(Some(false));
-        assert!(space.is_paused());
     }
 
     #[tokio::test(start_paused = true)]

@@ -25,7 +25,7 @@ use crate::replication::peer::client::{call, history_header, never_sent, with_ve
 use crate::replication::peer::connect::{Dial, PeerTimeouts, channel};
 use crate::replication::peer::report;
 
-/// With this header, the list of members is a linearizable read. Version 0.1.0 ignores it.
+/// With this header, the list of members is a linearizable read.
 const LINEARIZABLE: &str = "x-kijabi-linearizable";
 
 /// A membership client that addresses peers by URL. Clones share state.
@@ -52,9 +52,12 @@ impl MembershipRpc {
     }
 
     // These RPCs are rare, so each gets its own connection.
+    pub(crate) fn channel(&self, urls: &[String]) -> Channel {
+        channel(Arc::new(RwLock::new(urls.to_vec())), self.dial.clone(), self.timeouts, None)
+    }
+
     pub(super) fn client(&self, urls: &[String]) -> MembershipClient<Channel> {
-        let urls = Arc::new(RwLock::new(urls.to_vec()));
-        MembershipClient::new(channel(urls, self.dial.clone(), self.timeouts, None))
+        MembershipClient::new(self.channel(urls))
     }
 
     /// The member list as the peer at `urls` knows it. `sender` is the caller's id, or 0.

@@ -291,7 +291,7 @@ async fn refuse(store: &Store, full: MemberId) {
         );
         store.space().set_refuses_writes(true);
     }
-    // The alarm tells operators, and stops the writes that come through older members.
+    // The alarm tells operators.
     if let Err(error) = quota::raise(store, full).await {
         tracing::warn!(%error, "cannot raise the NOSPACE alarm");
     }

@@ -77,17 +77,7 @@ impl Core {
         let (store, size, read_quorum) = run_store(&opened, &contact, shutdown, &stop_tasks, fatal);
         run_monitors(&opened, &store, &stop_tasks, fatal);
         let OpenedMember {
-            data,
-            wal,
-            raft,
-            task_group,
-            applier,
-            hub,
-            peers,
-            legacy,
-            metrics,
-            network,
-            ..
+            data, wal, raft, task_group, applier, hub, peers, metrics, network, ..
         } = opened;
         let cluster =
             Cluster::new(store.clone(), raft.clone(), opened.remote, peers, opened.is_new);
@@ -110,9 +100,7 @@ impl Core {
             vote_guard: network.vote_guard,
             node: store.node().clone(),
             read_quorum,
-            legacy,
             claims,
-            integrity: store.integrity().clone(),
             lessor: Box::new(store.clone()),
             contact,
             streams,
@@ -235,8 +223,11 @@ fn run_monitors(opened: &OpenedMember, store: &Store, stop_tasks: &Shutdown, fat
     let is_eligible = move || shared.may_campaign();
     let timer = consensus::election::run(raft.clone(), vote_guard, config.pre_vote, is_eligible);
     tasks::spawn_until("election-timer", stop_tasks.clone(), timer);
-    let history_check =
-        super::history_check::watch(store.clone(), Arc::clone(&opened.legacy.dial), fatal.clone());
+    let history_check = super::history_check::watch(
+        store.clone(),
+        Arc::clone(&opened.unfenced_dial),
+        fatal.clone(),
+    );
     tasks::spawn_until("history", stop_tasks.clone(), history_check);
     tasks::spawn_until(
         "check-quorum",

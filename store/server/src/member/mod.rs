@@ -7,6 +7,7 @@ mod founding;
 mod history_check;
 pub mod memory;
 pub mod notify;
+mod older_peers;
 mod open;
 mod repair;
 mod role;

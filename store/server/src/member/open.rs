@@ -30,7 +30,6 @@ use crate::replication::consensus::{self, Applier, LogStore, Network, Raft, Raft
 use crate::replication::force_new_cluster;
 use crate::replication::peer::connect::{self, Dial, PeerTimeouts};
 use crate::replication::peer::{PeerActivity, Peers, report};
-use crate::replication::peer_service::LegacySenders;
 use crate::replication::pending_proposals::PendingProposals;
 use crate::security::auth::Authenticator;
 use crate::security::tls::ClientTls;
@@ -56,7 +55,8 @@ pub(super) struct OpenedMember {
     pub(super) hub: Arc<Hub>,
     pub(super) hooks: ApplyHooks,
     pub(super) peers: Peers,
-    pub(super) legacy: LegacySenders,
+    /// Also reaches members of another history.
+    pub(super) unfenced_dial: Dial,
     pub(super) remote: MembershipRpc,
     pub(super) metrics: Arc<Metrics>,
     /// What Raft's connections share with the rest of the member.
@@ -80,8 +80,8 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<OpenedMem
     let (dial, timeouts) = (dial(&config, local)?, PeerTimeouts::from_config(&config));
     let remote = MembershipRpc::new(0, Arc::clone(&dial), timeouts);
     let mut identity = join::load_or_create_identity(&files.member, &config, &remote).await?;
-    let configured = join::other_peer_urls(&config.initial_members(), &config.name);
-    let legacy = LegacySenders { dial: Arc::clone(&dial), configured };
+    super::older_peers::check(&config, identity, &remote).await?;
+    let unfenced_dial = Arc::clone(&dial);
     let dial = report::fence(dial, identity.history);
     let members =
         if identity.joined { BTreeMap::new() } else { identity::initial_members(&config) };
@@ -150,7 +150,7 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<OpenedMem
         hub,
         hooks,
         peers,
-        legacy,
+        unfenced_dial,
         remote: MembershipRpc::new(identity.cluster_id, dial, timeouts),
         metrics,
         network,

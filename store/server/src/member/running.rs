@@ -101,7 +101,7 @@ impl RunningMember {
         let opened = listeners.with_probe_server(&pinned, None, opening).await?;
         let config = Arc::clone(&opened.config);
         let (shutdown, fatal, dial) =
-            (Shutdown::new(), Fatal::new(), Arc::clone(&opened.legacy.dial));
+            (Shutdown::new(), Fatal::new(), Arc::clone(&opened.unfenced_dial));
         let (changes, is_repairing) = (opened.changes.clone(), opened.is_repairing);
         let (claiming, claims) = split_brain::queue();
         let (mut components, core) = Core::run(opened, claiming, &shutdown, &fatal);

@@ -177,8 +177,8 @@ fn is_addressed_to(claim: Claim, identity: Identity, name: &str, is_empty: bool)
     }
     let has_name = match claim.target_name {
         Some(digest) => digest == name_digest(name),
-        // Earlier versions send none, and a member that was added again has none yet. If ids cannot
-        // tell either, an empty store has less to lose by waiting.
+        // A member that was added again has none yet. If ids cannot tell either, an empty store has
+        // less to lose by waiting.
         None => is_empty && claim.history.is_some_and(HistoryId::may_be_recovered),
     };
     // A single restored member counts as a first history, but was not founded.

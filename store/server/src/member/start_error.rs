@@ -59,6 +59,11 @@ pub(super) enum StartCause {
     Takeover(#[from] TakeoverError),
     #[error("{0}")]
     History(String),
+    #[error(
+        "the member at {0} runs a release that is too old for this one, so nothing was changed: {remedy}",
+        remedy = kijabi_common::release::REMEDY
+    )]
+    OlderPeer(String),
     #[error("{0}")]
     Standby(String),
     #[error(transparent)]

@@ -216,7 +216,7 @@ async fn only_serializable_reads_work_without_a_quorum() {
 #[tokio::test(flavor = "multi_thread")]
 async fn peer_url_rejects_non_members() {
     use kijabi_proto::peer::peer_client::PeerClient;
-    use kijabi_proto::peer::{AppendRequest, ReadIndexRequest, SnapshotPart, Vote, VoteRequest};
+    use kijabi_proto::peer::{AppendRequest, DigestRequest, SnapshotPart, Vote, VoteRequest};
 
     let cluster = Cluster::start(3).await;
     cluster.client(0).await.put("k", "v", None).await.unwrap();
@@ -233,12 +233,15 @@ async fn peer_url_rejects_non_members() {
         ("sender", cluster_id.as_str(), "", target.as_str(), "not another member"),
         ("stranger", cluster_id.as_str(), "1", target.as_str(), "not a member of the cluster"),
     ] {
-        let request = peer_request([cluster, sender, target], ReadIndexRequest {});
-        let rejected = client.read_index(request).await.unwrap_err();
+        let request = peer_request([cluster, sender, target], DigestRequest::default());
+        let rejected = client.digest(request).await.unwrap_err();
         assert!(rejected.message().contains(text), "{case}: {rejected}");
     }
-    // Votes, heartbeats and snapshots from a non-member have no effect.
     let non_member = [cluster_id.as_str(), "1", target.as_str()];
+    let mut of_0_4 = peer_request(non_member, AppendRequest::default());
+    of_0_4.metadata_mut().remove("x-kijabi-disk-full");
+    assert!(client.heartbeat(of_0_4).await.unwrap_err().message().contains("release is too old"));
+    // Votes, heartbeats and snapshots from a non-member have no effect.
     let vote = Vote { term: term + 10, member_id: 1, committed: false };
     let leader_vote = Some(Vote { committed: true, ..vote });
     let request = VoteRequest { vote: Some(vote), last: None, leadership_transfer: true };
@@ -253,11 +256,21 @@ async fn peer_url_rejects_non_members() {
     cluster.shutdown().await;
 }
 
-/// A peer request with the ids of the cluster, the sender and the target.
+/// The headers of a peer request with the ids of the cluster, the sender and the target.
+fn peer_headers([cluster, sender, target]: [&str; 3]) -> [(&'static str, &str); 5] {
+    [
+        ("x-etcd-cluster-id", cluster),
+        ("x-server-from", sender),
+        ("x-raft-to", target),
+        ("x-kijabi-history", "x-x-x"),
+        ("x-kijabi-disk-full", "0"),
+    ]
+}
+
 pub(crate) fn peer_request<T>(ids: [&str; 3], message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
-    for (name, id) in ["x-etcd-cluster-id", "x-server-from", "x-raft-to"].into_iter().zip(ids) {
-        request.metadata_mut().insert(name, id.parse().unwrap());
+    for (name, value) in peer_headers(ids) {
+        request.metadata_mut().insert(name, value.parse().unwrap());
     }
     request
 }
@@ -278,13 +291,11 @@ async fn peer_url_rejects_malformed_messages() {
     let ids = [header.cluster_id(), other, header.member_id()].map(|id| format!("{id:x}"));
     let ids = ids.each_ref().map(String::as_str);
     let url = cluster.configs[0].listen_peer_urls[0].clone();
-    for method in ["Append", "Heartbeat", "Snapshot", "Vote", "ReadIndex", "Reads", "Propose"] {
+    for method in ["Append", "Heartbeat", "Snapshot", "Vote", "Digest", "Reads", "Propose"] {
         // The first bytes of a message that claims to have 4 GiB.
         let message = [&[0, 0xff, 0xff, 0xff, 0xff][..], &[0x0a; 100]].concat();
         let path = format!("{url}/kijabi.peer.v1.Peer/{method}");
-        let names = ["x-etcd-cluster-id", "x-server-from", "x-raft-to"];
-        let headers: Vec<_> = names.into_iter().zip(ids).collect();
-        let (status, text) = support::raw::call(&path, &headers, message).await;
+        let (status, text) = support::raw::call(&path, &peer_headers(ids), message).await;
         // The AppendEntries stream just closes.
         if method != "Append" {
             assert_eq!(status, "11", "{method}: {text}");

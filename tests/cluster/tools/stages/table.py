@@ -6,7 +6,7 @@ A command is bash, run in the checkout's root with the functions of scripts/stag
 from dataclasses import dataclass, replace
 
 # The release that this one must be compatible with.
-PREVIOUS = "1c37bb70"
+PREVIOUS = "a728bea7"
 MINUTES_MAX = 45
 
 
@@ -195,9 +195,7 @@ RELEASE = [
     *cluster_tests("cluster", "dist"),
     Stage("upgrade-packages", "without_lab release/test_upgrade.py", WITH_PREVIOUS),
     Stage("upgrade-life", "KIJABI_LONG=1 without_lab life/test_{level,rollback,upgrade}.py", WITH_PREVIOUS),
-    Stage(
-        "upgrade-lab", "KIJABI_LONG=1 in_lab dra/test_older_node.py store/test_histories.py", WITH_PREVIOUS
-    ),
+    Stage("upgrade-lab", "KIJABI_LONG=1 in_lab store/test_histories.py", WITH_PREVIOUS),
     *in_halves(
         Stage(
             "previous-optimised",

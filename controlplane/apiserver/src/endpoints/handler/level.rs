@@ -1,5 +1,6 @@
 //! Keeps a write within the API level, and from dropping what a newer version has stored.
 
+use kijabi_common::release;
 use kijabi_kinds::gates;
 use kijabi_model::field::FieldError;
 use kijabi_model::version::Level;
@@ -74,21 +75,18 @@ fn would_drop(call: &Call, path: &str) -> ApiError {
     call.invalid(&call.name, &[FieldError::forbidden(path, detail)])
 }
 
-/// Stops `kijabi join --control-plane` of 0.2.0, which does not read the level, before it changes
-/// anything. Unlike later versions and kubeadm, it asks for the cluster's keys without a user agent.
+/// Stops `kijabi join --control-plane` of a release that is too old, before it changes anything.
 pub(super) fn check_joiner(call: &Call) -> Result<(), ApiError> {
-    if call.name == "kubeadm-certs"
-        && call.level > Level::OLDEST
-        && call.user.is_in("system:bootstrappers")
-        && !call.headers.contains_key(http::header::USER_AGENT)
-    {
-        let why = format!(
-            "the cluster's API level is {}, and an API server of Kijabi 0.2.0 would damage its objects: join with a newer version",
-            call.level
-        );
-        return Err(ApiError::forbidden(call.resource(), &call.name, &why));
+    if call.name != "kubeadm-certs" || !call.user.is_in("system:bootstrappers") {
+        return Ok(());
     }
-    Ok(())
+    // Unlike later releases and kubeadm, 0.2.0 sends no user agent.
+    let agent = call.headers.get(http::header::USER_AGENT).and_then(|it| it.to_str().ok());
+    let version = agent.map_or("0.2.0", |it| it.trim_start_matches("kijabi/"));
+    release::check(version, release::OWN).map_err(|_| {
+        let why = format!("Kijabi {version} cannot join this cluster: install {}", release::OWN);
+        ApiError::forbidden(call.resource(), &call.name, &why)
+    })
 }
 
 /// Drops the fields that are off from the body of a subresource.

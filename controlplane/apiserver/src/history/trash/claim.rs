@@ -1,6 +1,6 @@
 //! Keeps a claim with its trashed volume, so that it can come back when the history has lost it.
 //!
-//! It is one more field of the kept volume. Servers of earlier releases neither write nor read it.
+//! It is one more field of the kept volume. One that an earlier release kept may lack it.
 
 use kijabi_history::{Found, ObjectId, Query};
 use serde_json::{Value, json};

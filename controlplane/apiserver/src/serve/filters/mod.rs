@@ -187,7 +187,7 @@ impl Filters {
     async fn answer(&self, info: &RequestInfo, request: ApiRequest) -> Result<Response, ApiError> {
         // The history authorizes each object itself.
         let is_deferred = HistoryRoutes::answers(&request.info) && !request.user.is_anonymous();
-        // Nodes interpret a 403 for the CAs as an older server, so no role may be required.
+        // Every node and joining machine needs the CAs, whatever roles the cluster has.
         let is_open =
             request.info.path == crate::endpoints::issuer::CA_PATH && !request.user.is_anonymous();
         let allowed = if is_deferred || is_open {

@@ -79,7 +79,8 @@ pub(crate) fn repair_peers(config: &Config) -> Option<PeersFile> {
     let files = MemberFiles::from_config(config);
     let saved = PeersFile::load(&files).or_else(|| {
         let urls = join::other_peer_urls(&config.initial_members(), &config.name);
-        Some(PeersFile { identity: identity::load(&files.member).ok()??, urls })
+        let identity = identity::load(&files.member).ok()??;
+        Some(PeersFile { identity, urls, release: String::new() })
     });
     saved.filter(|saved| !saved.urls.is_empty() && !config.force_new_cluster)
 }

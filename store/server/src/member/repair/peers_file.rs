@@ -16,6 +16,9 @@ pub(crate) struct PeersFile {
     pub(crate) identity: Identity,
     /// The peer URLs of the other voters.
     pub(crate) urls: Vec<String>,
+    /// The version that wrote the file; empty up to 0.5.0.
+    #[serde(default)]
+    pub(crate) release: String,
 }
 
 fn path(files: &MemberFiles) -> PathBuf {
@@ -38,7 +41,9 @@ impl PeersFile {
         let others = membership.voters.iter().filter(|id| **id != identity.member_id);
         let urls =
             others.filter_map(|id| membership.peers.get(id)).flat_map(|it| it.peer_urls.clone());
-        let (files, current) = (files.clone(), Self { identity, urls: urls.collect() });
+        let files = files.clone();
+        let release = kijabi_common::release::OWN.to_owned();
+        let current = Self { identity, urls: urls.collect(), release };
         let saving = tasks::blocking(move || {
             if Self::load(&files).as_ref() == Some(&current) {
                 return Ok(());

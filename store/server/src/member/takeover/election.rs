@@ -146,10 +146,11 @@ impl ElectionView<'_> {
         let agreement = self.agreement();
         let outvoted = agreement.present.iter().filter(|it| agreement.is_outvoted(it));
         let message = "had other data than the majority under etcd, and gets the majority's";
-        let unconfirmed = (self.local.data.is_some() && !agreement.is_confirmed(self.local)).then(|| {
-            "no other member could confirm this member's data: they lag behind its compaction, or run \
-             an earlier version".to_owned()
-        });
+        let unconfirmed =
+            (self.local.data.is_some() && !agreement.is_confirmed(self.local)).then(|| {
+                "no other member could confirm this member's data: they lag behind its compaction"
+                    .to_owned()
+            });
         outvoted
             .map(|it| format!("{} {message}", self.name(it.member_id)))
             .chain(unconfirmed)

@@ -68,11 +68,6 @@ impl LogStore {
         self.wal.last().map(|id| id.index)
     }
 
-    /// The last entry of a term before `term`, if there is one.
-    pub(crate) fn last_before(&self, term: Term) -> Option<LogId> {
-        self.wal.last_before(term.0).map(from_disk_id)
-    }
-
     /// The last entry, or the last purged one.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.wal.last().map(from_disk_id)

@@ -17,9 +17,9 @@ pub(crate) const CLUSTER_ID: &str = "x-etcd-cluster-id";
 pub(crate) const SENDER: &str = "x-server-from";
 /// The header with the recipient's member id.
 pub(crate) const TARGET: &str = "x-raft-to";
-/// The header with the [`name_digest`] of the recipient. Earlier versions do not send it.
+/// The header with the [`name_digest`] of the recipient.
 pub(crate) const TARGET_NAME: &str = "x-kijabi-to-name";
-/// The header with the id of the sender's history. Earlier versions do not send it.
+/// The header with the id of the sender's history.
 pub(crate) const HISTORY: &str = "x-kijabi-history";
 /// The header with the version of the peer protocol that a request is written in; absent means 1.
 pub(crate) const VERSION_HEADER: &str = "x-kijabi-peer-version";
@@ -42,9 +42,12 @@ pub(crate) enum PeerRejection {
          or --force-new-cluster, and must join again on an empty directory"
     )]
     HistoryMismatch,
-    /// It has no history id, and the sender cannot be queried.
-    #[error("the sender names no history and its peer URLs do not answer: upgrade the sender")]
-    UnknownHistory,
+    /// It is of a release before the previous one.
+    #[error(
+        "the sender's release is too old for the receiver's: {}",
+        kijabi_common::release::REMEDY
+    )]
+    OlderRelease,
     /// The sender id is missing, or is this member's own.
     #[error("the sender is not another member")]
     NoSender,

@@ -27,7 +27,7 @@ use super::admit::{
 };
 use super::connect::{self, Addresses, Dial, PeerTimeouts, Stream};
 use super::forward::Forwarder;
-use super::reads::{Confirmation, ReadClient, ReadFailure};
+use super::reads::{Confirmation, ReadClient};
 use super::renewals::RenewClient;
 use super::{tunnel, wire};
 use crate::base::history_id::HistoryId;
@@ -102,6 +102,18 @@ pub(crate) struct PeerHeaders {
     sender: MetadataValue<Ascii>,
     target: MetadataValue<Ascii>,
     target_name: NameHeader,
+}
+
+impl PeerHeaders {
+    pub(super) fn new(identity: Identity, target: MemberId) -> Self {
+        Self {
+            cluster: hexadecimal(identity.cluster_id),
+            history: Arc::new(RwLock::new(history_header(identity.history))),
+            sender: hexadecimal(identity.member_id),
+            target: hexadecimal(target),
+            target_name: Arc::default(),
+        }
+    }
 }
 
 impl tonic::service::Interceptor for PeerHeaders {
@@ -239,11 +251,9 @@ impl Peers {
 
     fn connect(&self, target: MemberId, urls: &Addresses, name: &NameHeader) -> Link {
         let headers = PeerHeaders {
-            cluster: hexadecimal(self.identity().cluster_id),
             history: Arc::clone(&self.0.history_header),
-            sender: hexadecimal(self.identity().member_id),
-            target: hexadecimal(target),
             target_name: Arc::clone(name),
+            ..PeerHeaders::new(self.identity(), target)
         };
         let tracked_dial = self.dial(target, urls, headers.clone());
         let raft_tasks = || Some(self.0.task_group.clone());
@@ -341,15 +351,7 @@ impl Link {
         confirmation: Option<Confirmation>,
         timeout: Duration,
     ) -> Option<LogIndex> {
-        match tokio::time::timeout(timeout, self.reads.index(confirmation)).await.ok()? {
-            Ok(index) => index,
-            Err(ReadFailure::Unavailable) => None,
-            Err(ReadFailure::Unsupported) => {
-                let mut client = self.control.clone();
-                let request = with_timeout(pb::ReadIndexRequest {}, timeout);
-                Some(call(timeout, client.read_index(request)).await.ok()?.index)
-            }
-        }
+        tokio::time::timeout(timeout, self.reads.index(confirmation)).await.ok()?
     }
 
     /// Opens the AppendEntries connection ahead of its first use.
@@ -397,8 +399,7 @@ impl Link {
         call(timeout, client.digest(with_timeout(pb::DigestRequest { index }, timeout))).await
     }
 
-    /// The peer's vote and last log id. Uses a pre-vote for term 0, which has no effect and which
-    /// every version supports.
+    /// The peer's vote and last log id. Uses a pre-vote for term 0, which has no effect.
     pub(crate) async fn raft_position(
         &self,
         local_id: MemberId,

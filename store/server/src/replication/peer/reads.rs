@@ -1,13 +1,8 @@
 //! The standing stream that carries the messages of linearizable reads to one peer.
-//!
-//! The call is defined here, because a new method would change the published trait of the service.
-//! An older member answers it with `Unimplemented`.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use http::uri::PathAndQuery;
-use kijabi_common::clock::{self, Instant};
 use kijabi_proto::peer as pb;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
@@ -19,12 +14,12 @@ use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
 use super::client::PeerHeaders;
+use crate::base::identity::Identity;
+use crate::base::ids::MemberId;
 use crate::base::limits::UNANSWERED_READ_REQUESTS_MAX;
 use crate::base::task_group::Spawner;
 
 pub(crate) const PATH: &str = "/kijabi.peer.v1.Peer/Reads";
-/// How long a member that lacks the call is not tried again. It may be upgraded meanwhile.
-const UNSUPPORTED_FOR: Duration = Duration::from_secs(5);
 
 /// A member's term and the end of its log, by which it confirms the leader of that term.
 #[derive(Clone, Copy, prost::Message)]
@@ -59,15 +54,6 @@ pub(crate) struct ReadResponse {
     pub(crate) confirmation: Option<Confirmation>,
 }
 
-/// Why a request got no response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReadFailure {
-    /// The member is of an earlier version.
-    Unsupported,
-    /// The stream has closed, or is full of unanswered requests.
-    Unavailable,
-}
-
 type Client = Grpc<InterceptedService<Channel, PeerHeaders>>;
 /// A request's round, and who waits for its response.
 type Waiter = (u64, oneshot::Sender<ReadResponse>);
@@ -79,8 +65,6 @@ pub(crate) struct ReadClient {
     /// Raft's task group, which drives the stream.
     task_group: Spawner,
     stream: Arc<Mutex<Option<ReadStream>>>,
-    /// When the member last refused the call as unknown.
-    unsupported_at: Arc<Mutex<Option<Instant>>>,
 }
 
 /// A stream that is open, or being opened. Responses come in the order of the requests.
@@ -93,37 +77,21 @@ struct ReadStream {
 impl ReadClient {
     pub(super) fn new(channel: Channel, headers: PeerHeaders, task_group: Spawner) -> Self {
         let client = Grpc::new(InterceptedService::new(channel, headers));
-        Self { client, task_group, stream: Arc::default(), unsupported_at: Arc::default() }
+        Self { client, task_group, stream: Arc::default() }
     }
 
     /// Asks the leader for a read index.
-    pub(crate) async fn index(
-        &self,
-        confirmation: Option<Confirmation>,
-    ) -> Result<Option<u64>, ReadFailure> {
-        Ok(self.call(ReadRequest { round: 0, wants_index: true, confirmation }).await?.index)
+    pub(crate) async fn index(&self, confirmation: Option<Confirmation>) -> Option<u64> {
+        self.send(ReadRequest { round: 0, wants_index: true, confirmation })?.await.ok()?.index
     }
 
     /// Asks a voter for its confirmation.
     pub(crate) async fn confirmation(&self) -> Option<Confirmation> {
-        self.call(ReadRequest::default()).await.ok()?.confirmation
+        self.send(ReadRequest::default())?.await.ok()?.confirmation
     }
 
-    /// Waits for as long as the connection lives.
-    async fn call(&self, request: ReadRequest) -> Result<ReadResponse, ReadFailure> {
-        if self.is_unsupported() {
-            return Err(ReadFailure::Unsupported);
-        }
-        let response = self.send(request).ok_or(ReadFailure::Unavailable)?;
-        response.await.map_err(|_closed| {
-            if self.is_unsupported() { ReadFailure::Unsupported } else { ReadFailure::Unavailable }
-        })
-    }
-
-    fn is_unsupported(&self) -> bool {
-        self.unsupported_at.lock().is_some_and(|at| at.elapsed() < UNSUPPORTED_FOR)
-    }
-
+    /// `None` if the stream is full of unanswered requests. The receiver waits for as long as the
+    /// connection lives.
     fn send(&self, request: ReadRequest) -> Option<oneshot::Receiver<ReadResponse>> {
         let mut stream = self.stream.lock();
         stream.take_if(|it| it.requests.is_closed() || it.waiters.is_closed());
@@ -139,18 +107,22 @@ impl ReadClient {
     fn open_stream(&self) -> ReadStream {
         let (requests, outgoing) = mpsc::channel(UNANSWERED_READ_REQUESTS_MAX);
         let (waiters, mut pending) = mpsc::channel(UNANSWERED_READ_REQUESTS_MAX);
-        let (client, unsupported_at) = (self.client.clone(), Arc::clone(&self.unsupported_at));
+        let client = self.client.clone();
         self.task_group.spawn(async move {
-            match drive(client, outgoing, &mut pending).await {
-                Ok(()) => {}
-                Err(status) if status.code() == Code::Unimplemented => {
-                    *unsupported_at.lock() = Some(clock::now());
-                }
-                Err(status) => tracing::debug!(%status, "a stream of reads ended"),
+            if let Err(status) = drive(client, outgoing, &mut pending).await {
+                tracing::debug!(%status, "a stream of reads ended");
             }
         });
         ReadStream { last_round: 0, requests, waiters }
     }
+}
+
+/// Whether the member `target` lacks this call. It gets an empty stream.
+pub(crate) async fn is_unimplemented(channel: Channel, own: Identity, target: MemberId) -> bool {
+    let client = Grpc::new(InterceptedService::new(channel, PeerHeaders::new(own, target)));
+    let (_, requests) = mpsc::channel(1);
+    let (_, mut waiters) = mpsc::channel(1);
+    drive(client, requests, &mut waiters).await.is_err_and(|it| it.code() == Code::Unimplemented)
 }
 
 /// Hands each response to its waiter, until the stream ends.

@@ -1,6 +1,4 @@
 //! Fetches a peer's status report, and fences off members with another history id.
-//!
-//! Earlier versions neither send nor check history ids, but they do serve this report.
 
 use std::io;
 use std::sync::Arc;

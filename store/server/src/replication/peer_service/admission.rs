@@ -8,6 +8,7 @@ use crate::base::ids::MemberId;
 use crate::replication::peer::admit::{
     CLUSTER_ID, HISTORY, PeerRejection, SENDER, TARGET, TARGET_NAME, admit, parse_history, parse_id,
 };
+use crate::replication::peer::client::DISK_FULL;
 
 /// A refused request whose sender counts this member as part of another membership or history.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +42,16 @@ impl Claim {
     }
 }
 
+/// Senders do not name their release, but every request has a history since 0.3.0, and every
+/// heartbeat a word on disk space since 0.5.0. `kijabi status` asks `Gone` without a history.
+fn is_older_release(path: &str, headers: &HeaderMap) -> bool {
+    match path {
+        "/kijabi.peer.v1.Peer/Gone" => false,
+        "/kijabi.peer.v1.Peer/Heartbeat" => !headers.contains_key(DISK_FULL),
+        _ => !headers.contains_key(HISTORY),
+    }
+}
+
 impl PeerService {
     /// Returns the sender.
     pub(super) async fn admit(
@@ -63,8 +74,8 @@ impl PeerService {
         let node = &self.0.parts.node;
         let sender =
             admit(headers, node.identity(), allow_unknown, |id| is_member(&self.0.raft, id))?;
-        if !headers.contains_key(HISTORY) {
-            self.0.parts.legacy.admit(node, sender, path).await?;
+        if is_older_release(path, headers) {
+            return Err(PeerRejection::OlderRelease);
         }
         if allow_unknown && !self.may_be_member(sender).await {
             return Err(PeerRejection::NotAMember);

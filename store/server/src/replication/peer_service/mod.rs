@@ -5,7 +5,6 @@
 mod admission;
 mod entries;
 mod intake;
-mod legacy;
 mod proposals;
 mod reads;
 mod renewals;
@@ -22,7 +21,7 @@ use http::{Request as HttpRequest, Response as HttpResponse};
 use http_body::Frame;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming as Body;
-use kijabi_common::tasks::{self, Shutdown};
+use kijabi_common::tasks::Shutdown;
 use kijabi_proto::peer::peer_server::{Peer, PeerServer};
 use kijabi_proto::peer::tunnel_server::TunnelServer;
 use kijabi_proto::{EtcdError, etcdserverpb as etcd, peer as pb};
@@ -30,14 +29,12 @@ use openraft::raft::{AppendError, TransferLeaderError, VoteRequest};
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use prometheus::IntCounter;
 use tokio::sync::{Semaphore, mpsc};
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use tower::Service as _;
 
 pub(crate) use self::admission::Claim;
 use self::entries::{AppendHandler, check_vote};
 use self::intake::Intake;
-pub(crate) use self::legacy::LegacySenders;
 use self::proposals::ProposalHandler;
 use self::unknown_senders::UnknownSenders;
 use crate::base::disk_space::Level;
@@ -45,7 +42,7 @@ use crate::base::error::Error;
 use crate::base::fatal::Fatal;
 use crate::base::ids::{MemberId, Term};
 use crate::base::limits::PEER_MESSAGE_BYTES_MAX;
-use crate::base::storage_health::{Integrity, Stall};
+use crate::base::storage_health::Stall;
 use crate::replication::consensus::election::SplitVoteGuard;
 use crate::replication::consensus::{
     Applier, CommitWaiters, LogStore, Raft, Rollbacks, TypeConfig,
@@ -56,7 +53,6 @@ use crate::replication::peer::AppendStreams;
 use crate::replication::peer::LeaderContact;
 use crate::replication::peer::admit::PeerRejection;
 use crate::replication::peer::client::{DAMAGED, DISK_FULL};
-use crate::replication::peer::snapshot;
 use crate::replication::peer::tunnel;
 use crate::replication::peer::wire::{self, Malformed};
 use crate::replication::read_quorum::ReadQuorum;
@@ -91,9 +87,7 @@ pub(crate) struct PeerServiceParts {
     pub(crate) vote_guard: SplitVoteGuard,
     pub(crate) node: Node,
     pub(crate) read_quorum: ReadQuorum,
-    pub(crate) legacy: LegacySenders,
     pub(crate) claims: mpsc::Sender<Claim>,
-    pub(crate) integrity: Integrity,
     pub(crate) lessor: Box<dyn Lessor>,
     pub(crate) contact: LeaderContact,
     pub(crate) streams: AppendStreams,
@@ -111,8 +105,6 @@ struct Inner {
     proposals: ProposalHandler,
     /// Allows one incoming snapshot at a time.
     receiving: Semaphore,
-    /// Allows one `FetchState` at a time, for a member that has lost its state.
-    sending: Arc<Semaphore>,
     rejections: Repeats<std::mem::Discriminant<PeerRejection>>,
 }
 
@@ -133,7 +125,6 @@ impl PeerService {
             unknown_senders,
             proposals,
             receiving: Semaphore::new(1),
-            sending: Arc::new(Semaphore::new(1)),
             rejections: Repeats::default(),
         }))
     }
@@ -269,7 +260,7 @@ impl Peer for PeerService {
         request: Request<pb::AppendRequest>,
     ) -> Result<Response<pb::AppendResponse>, Status> {
         let leader = sender(&request)?;
-        let refuses_writes = request.metadata().get(DISK_FULL).map(|it| it == "1");
+        let refuses_writes = request.metadata().get(DISK_FULL).is_some_and(|it| it == "1");
         let rpc = wire::to_append(request.into_inner())?;
         check_vote(&rpc.vote, leader)?;
         if !rpc.entries.is_empty() {
@@ -278,7 +269,7 @@ impl Peer for PeerService {
         let response = self.0.raft.append_entries(rpc).await.map_err(stopped)?;
         let space = &self.0.parts.node.space;
         if !matches!(response, Err(AppendError::HigherVote(_))) {
-            space.follow(refuses_writes);
+            space.set_refuses_writes(refuses_writes);
         }
         match &response {
             // It falls behind, so its clients must find it leaderless and move their watches.
@@ -307,16 +298,7 @@ impl Peer for PeerService {
         let candidate = sender(&request)?;
         let rpc = wire::to_vote_request(request.into_inner(), self.0.parts.log.vote()?)?;
         self.check_candidate(candidate, &rpc)?;
-        let term = rpc.vote.leader_id.term;
-        let before = self.0.parts.log.last_before(term);
-        let mut response = self.0.raft.vote(rpc).await.map_err(stopped)?;
-        if response.vote_granted {
-            // Entries written before the vote are as durable as the vote. Those that the new
-            // leader, elected by others, has sent since may not be. Candidates of version 0.1.0
-            // rely on this.
-            let after = self.0.parts.log.last_before(term);
-            response.last_log_id = after.filter(|_| after == before);
-        }
+        let response = self.0.raft.vote(rpc).await.map_err(stopped)?;
         Ok(Response::new(wire::from_vote_response(&response)))
     }
 
@@ -403,15 +385,6 @@ impl Peer for PeerService {
         Ok(Response::new(Box::pin(responses.take_until(async move { stop.wait().await }))))
     }
 
-    async fn read_index(
-        &self,
-        request: Request<pb::ReadIndexRequest>,
-    ) -> Result<Response<pb::ReadIndexResponse>, Status> {
-        let index = self.read_index_for(sender(&request)?, None).await?;
-        let index = index.ok_or_else(|| Status::unavailable("no quorum confirms this leader"))?;
-        Ok(Response::new(pb::ReadIndexResponse { index }))
-    }
-
     async fn lease_renew(
         &self,
         request: Request<pb::LeaseRenewRequest>,
@@ -434,30 +407,5 @@ impl Peer for PeerService {
         let machine = self.0.parts.node.machine.read();
         let (applied, index) = (machine.applied_index(), request.get_ref().index);
         Ok(Response::new(pb::DigestResponse { applied, digest: machine.digest_at(index) }))
-    }
-
-    type FetchStateStream = Pin<Box<dyn Stream<Item = Result<pb::SnapshotPart, Status>> + Send>>;
-
-    async fn fetch_state(
-        &self,
-        request: Request<pb::FetchStateRequest>,
-    ) -> Result<Response<Self::FetchStateStream>, Status> {
-        let member = sender(&request)?;
-        if self.0.parts.integrity.is_corrupt() {
-            return Err(EtcdError::Corrupt.into());
-        }
-        let Ok(sending) = Arc::clone(&self.0.sending).try_acquire_owned() else {
-            return Err(Status::resource_exhausted("another state is being sent"));
-        };
-        tracing::warn!(to = %format_args!("{member:x}"), "sending the state");
-        let view = self.0.parts.applier.view();
-        let (parts, reading) = snapshot::stream_parts(pb::SnapshotHead::default(), view);
-        let stop = self.0.parts.stop.clone();
-        tasks::spawn_isolated("state", stop.clone(), reading);
-        let parts = ReceiverStream::new(parts).map(move |part| {
-            let _sending = &sending;
-            Ok(part)
-        });
-        Ok(Response::new(Box::pin(parts.take_until(async move { stop.wait().await }))))
     }
 }

@@ -7,10 +7,10 @@ use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use super::{PeerService, is_member, rejection_status};
-use crate::base::ids::{LogIndex, MemberId};
+use crate::base::ids::MemberId;
 use crate::replication::peer::admit::PeerRejection;
 pub(super) use crate::replication::peer::reads::PATH;
-use crate::replication::peer::reads::{Confirmation, ReadRequest, ReadResponse};
+use crate::replication::peer::reads::{ReadRequest, ReadResponse};
 
 /// Far more than any message on the stream has.
 const MESSAGE_BYTES_MAX: usize = 1 << 10;
@@ -45,20 +45,12 @@ impl PeerService {
         }
         let mut response = ReadResponse { round, index: None, confirmation: None };
         if wants_index {
-            response.index = self.read_index_for(sender, confirmation).await?;
+            let parts = &self.0.parts;
+            let index = parts.read_quorum.read_index(confirmation.map(|it| (sender, it))).await?;
+            response.index = index.inspect(|index| parts.commit_waiters.track_read(sender, *index));
         } else {
             response.confirmation = self.0.parts.read_quorum.confirmation();
         }
         Ok(response)
-    }
-
-    pub(super) async fn read_index_for(
-        &self,
-        reader: MemberId,
-        confirmation: Option<Confirmation>,
-    ) -> Result<Option<LogIndex>, Status> {
-        let parts = &self.0.parts;
-        let index = parts.read_quorum.read_index(confirmation.map(|it| (reader, it))).await?;
-        Ok(index.inspect(|index| parts.commit_waiters.track_read(reader, *index)))
     }
 }

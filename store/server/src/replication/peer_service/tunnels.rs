@@ -8,7 +8,7 @@ use futures::stream::{BoxStream, FuturesUnordered, StreamExt as _};
 use kijabi_common::clock;
 use kijabi_proto::peer::Chunk;
 use kijabi_proto::peer::tunnel_server::Tunnel;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
 use super::{PeerService, sender};
 use crate::base::ids::MemberId;
@@ -16,9 +16,6 @@ use crate::replication::consensus::MembershipView;
 use crate::replication::peer::Link;
 use crate::replication::peer::connect::Stream;
 use crate::replication::peer::tunnel::OFFERS;
-
-/// Election timeouts between offers to a peer whose version has no tunnels.
-const LEGACY_RETRY_TIMEOUTS: u32 = 10;
 
 type Serve<'a> = &'a (dyn Fn(Box<dyn Stream>) + Sync);
 
@@ -50,10 +47,7 @@ impl PeerService {
             node.router.activity().request_failed(member, &status);
             return member;
         }
-        let ended = try_join_all((0..OFFERS).map(|_| keep_offering(&link, serve))).await;
-        if ended.is_err_and(|status| status.code() == Code::Unimplemented) {
-            tokio::time::sleep(LEGACY_RETRY_TIMEOUTS * node.election_timeout).await;
-        }
+        let _ = try_join_all((0..OFFERS).map(|_| keep_offering(&link, serve))).await;
         member
     }
 }
