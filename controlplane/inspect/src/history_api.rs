@@ -160,15 +160,12 @@ impl Change {
     }
 
     pub(crate) fn is_undo(&self) -> bool {
-        self.actor == "undo" || self.client.starts_with("kijabi/")
+        self.actor == "undo"
     }
 
     /// Whether an operator or a GitOps controller made it.
     pub(crate) fn is_programs(&self) -> bool {
-        let client = self.client.to_lowercase();
-        let is_command = ["kubectl", "helm/", "kijabi/"].iter().any(|it| client.starts_with(it));
         self.actor == "program"
-            || self.user.starts_with("system:") && !self.automatic && !is_command
     }
 
     /// `deployment/web`.
