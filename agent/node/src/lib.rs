@@ -27,6 +27,7 @@ pub mod image;
 mod kill_requests;
 pub mod limits;
 pub mod log_file;
+mod meminfo;
 mod metrics;
 mod mounts;
 mod network;

@@ -68,7 +68,8 @@ fn as_in_table(path: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// All mounts, in the order in which they were made.
+/// All mounts, in the order in which they were made. procfs would leave blanks escaped, and refuse
+/// the table for one mount point that is not UTF-8.
 fn table() -> io::Result<Vec<Mount>> {
     let text =
         std::fs::read(TABLE).map_err(|error| io::Error::other(format!("{TABLE}: {error}")))?;

@@ -16,8 +16,8 @@ const SYSCTLS: [(&str, &str); 6] = [
 ];
 
 fn is_service() -> bool {
-    let groups = std::fs::read_to_string("/proc/self/cgroup");
-    groups.is_ok_and(|all| all.lines().any(|it| it.ends_with("/kijabi.service")))
+    let groups = procfs::process::Process::myself().and_then(|it| it.cgroups());
+    groups.into_iter().flatten().any(|it| it.pathname.ends_with("/kijabi.service"))
 }
 
 /// Whether the systemd cgroup driver can be used. It needs the system bus.

@@ -19,7 +19,6 @@ pub async fn or_signal<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyh
 
 /// Whether the program runs under `nohup`, which a handler would undo.
 fn ignores_hangup() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    ignored.and_then(|it| u64::from_str_radix(it.trim(), 16).ok()).is_some_and(|it| it & 1 == 1)
+    let status = procfs::process::Process::myself().and_then(|it| it.status());
+    status.is_ok_and(|it| it.sigign & 1 == 1)
 }

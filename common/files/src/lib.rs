@@ -4,6 +4,6 @@ mod process;
 mod remove;
 mod replace;
 
-pub use process::is_same_for;
+pub use process::{arguments_of, is_same_for};
 pub use remove::remove_tree;
 pub use replace::{Partial, replace};

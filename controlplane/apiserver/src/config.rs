@@ -173,7 +173,7 @@ impl Config {
     pub fn advertised(&self) -> IpAddr {
         let given = self.advertise_address.filter(|address| !address.is_unspecified());
         let listen = Some(self.listen.ip()).filter(|ip| !ip.is_unspecified() && !ip.is_loopback());
-        given.or(listen).unwrap_or_else(|| IpAddr::V4(machine_address()))
+        given.or(listen).unwrap_or_else(machine_address)
     }
 
     /// The address in kubeconfigs. Unless one is advertised on purpose, clients on this machine need
@@ -186,45 +186,39 @@ impl Config {
 }
 
 /// The machine's address on the interface of its default route, else any that is not loopback.
-fn machine_address() -> Ipv4Addr {
+fn machine_address() -> IpAddr {
     // Nothing is sent to a UDP socket's peer before a write; the kernel only picks our address.
     let routed = || {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
         socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9))?;
         socket.local_addr()
     };
-    if let Ok(SocketAddr::V4(address)) = routed()
+    if let Ok(address) = routed()
         && !address.ip().is_unspecified()
     {
-        return *address.ip();
+        return address.ip();
     }
-    let routes = std::fs::read_to_string("/proc/net/fib_trie").unwrap_or_default();
-    local_addresses(&routes).find(|address| !address.is_loopback()).unwrap_or(Ipv4Addr::LOCALHOST)
+    lowest_usable(assigned(), Family::V4).unwrap_or(Ipv4Addr::LOCALHOST.into())
 }
 
-/// The machine's own addresses in the kernel's table of routes, where each is a line before one that
-/// says `host LOCAL`.
-fn local_addresses(routes: &str) -> impl Iterator<Item = Ipv4Addr> {
-    routes.lines().zip(routes.lines().skip(1)).filter_map(|(address, what)| {
-        let is_local = what.trim_start().starts_with("/32 host LOCAL");
-        is_local.then(|| address.trim_start().strip_prefix("|-- ")?.parse().ok()).flatten()
-    })
+fn assigned() -> impl Iterator<Item = IpAddr> {
+    pnet_datalink::interfaces().into_iter().flat_map(|it| it.ips).map(|it| it.ip())
 }
 
-/// The machine's IPv6 address on the interface of its default route, else its first global one.
+/// An IPv6 address that is link-local would need a zone.
+fn lowest_usable(all: impl Iterator<Item = IpAddr>, family: Family) -> Option<IpAddr> {
+    let all = all.filter(|it| it.family() == family && !it.is_loopback());
+    all.filter(|it| it.is_ipv4() || !ip::is_link_local(*it)).min()
+}
+
+/// The machine's IPv6 address on the interface of its default route, else its lowest global one.
 pub(crate) fn machine_ipv6_address() -> Option<IpAddr> {
     let routed = || {
         let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?;
         socket.connect((Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), 9))?;
         socket.local_addr()
     };
-    let listed = || {
-        let all = std::fs::read_to_string("/proc/net/if_inet6").ok()?;
-        all.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
-            [hex, _, _, "00", ..] => Some(Family::V6.address(u128::from_str_radix(hex, 16).ok()?)),
-            _ => None,
-        })
-    };
+    let listed = || lowest_usable(assigned(), Family::V6);
     routed().ok().map(|it| it.ip()).filter(|it| !ip::is_link_local(*it)).or_else(listed)
 }
 
@@ -317,7 +311,8 @@ mod tests {
             ..Config::default()
         };
         let shown = |config: Config| (config.advertised(), config.client_address());
-        let (machine, loopback) = (IpAddr::V4(machine_address()), IpAddr::from([127, 0, 0, 1]));
+        let machine = machine_address();
+        let loopback = IpAddr::from([127, 0, 0, 1]);
         let (one, two) = (IpAddr::from([192, 0, 2, 1]), IpAddr::from([192, 0, 2, 2]));
         assert_eq!(shown(config([0; 4], None)), (machine, loopback));
         assert_eq!(shown(config([127, 0, 0, 1], None)), (machine, loopback));
@@ -327,10 +322,9 @@ mod tests {
 
     #[test]
     fn own_addresses_are_found_without_a_default_route() {
-        let routes = "Main:\n  +-- 0.0.0.0/0 3 0 5\n     |-- 127.0.0.0\n        /8 host LOCAL\n     \
-            |-- 127.0.0.1\n        /32 host LOCAL\n     |-- 198.51.100.0\n        /24 link UNICAST\n     \
-            |-- 198.51.100.7\n        /32 host LOCAL\n     |-- 198.51.100.255\n        /32 link BROADCAST\n";
-        let found: Vec<_> = local_addresses(routes).map(|address| address.to_string()).collect();
-        assert_eq!(found, ["127.0.0.1", "198.51.100.7"]);
+        let all = ["127.0.0.1", "::1", "fe80::1", "2001:db8::7", "198.51.100.9", "198.51.100.7"];
+        let found = |family| lowest_usable(all.iter().map(|it| it.parse().unwrap()), family);
+        assert_eq!(found(Family::V4), "198.51.100.7".parse().ok());
+        assert_eq!(found(Family::V6), "2001:db8::7".parse().ok());
     }
 }

@@ -52,7 +52,7 @@ pub(crate) fn second(first: IpAddr, pods: Dual<IpNet>) -> Option<IpAddr> {
 
 pub(crate) fn is_gone(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_err_and(|it| it.kind() == std::io::ErrorKind::AddrNotAvailable)
-        || (offline::has_device(address_state::OFFLINE_DEVICE)
+        || (offline::has_device(|it| it.starts_with(address_state::OFFLINE_DEVICE))
             && address_state::device_of(address, &address_state::assigned()).is_none())
 }
 

@@ -13,10 +13,9 @@ fn device(data: &Path) -> String {
     format!("{OFFLINE_DEVICE}{}", layout::network_names(data).id)
 }
 
-/// Whether any device has this name prefix.
-pub(super) fn has_device(start: &str) -> bool {
-    let all = std::fs::read_to_string("/proc/net/dev").unwrap_or_default();
-    all.lines().any(|line| line.trim_start().starts_with(start))
+/// Whether any device has such a name.
+pub(super) fn has_device(is_wanted: impl Fn(&str) -> bool) -> bool {
+    procfs::net::dev_status().is_ok_and(|all| all.keys().any(|name| is_wanted(name)))
 }
 
 /// Holds the `lost` address if that is safe, and otherwise releases it. Returns whether it is held.
@@ -28,7 +27,7 @@ pub(super) async fn hold(data: &Path, lost: IpAddr) -> bool {
         release(data).await;
         return false;
     }
-    if has_device(&name) {
+    if has_device(|it| it == name) {
         return true;
     }
     let Some(mtu) = interfaces::mtu(&state.device).await else { return false };
@@ -48,7 +47,7 @@ pub(super) async fn hold(data: &Path, lost: IpAddr) -> bool {
 /// Removes the device, if it is there.
 pub(crate) async fn release(data: &Path) {
     let name = device(data);
-    if has_device(&name)
+    if has_device(|it| it == name)
         && let Err(error) = interfaces::remove(&name).await
     {
         tracing::warn!(%error, "cannot remove the device that held this machine's address");

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kijabi_common::clock;
+use procfs::process::{Process, all_processes};
 use rustix::process::{Pid, Signal};
 
 use super::{layout, lock};
@@ -54,7 +55,7 @@ fn runs_another(pid: Pid, data: &Path) -> bool {
     held.and_then(|it| inode(&it)).is_some_and(|it| Some(it) != inode(&data.join(lock::FILE)))
 }
 
-/// The links in `/proc` to a process's open files.
+/// The links in `/proc` to a process's open files. procfs would garble a name that is not UTF-8.
 fn open_files(pid: Pid) -> impl Iterator<Item = PathBuf> {
     let files = std::fs::read_dir(format!("/proc/{}/fd", pid.as_raw_nonzero()));
     files.into_iter().flatten().flatten().map(|it| it.path())
@@ -65,17 +66,15 @@ fn open_files(pid: Pid) -> impl Iterator<Item = PathBuf> {
 fn lock_holder(data: &Path) -> Option<Pid> {
     let data = data.canonicalize().ok()?;
     let names = [data.join(lock::FILE), data.join(format!("{} (deleted)", lock::FILE))];
-    let processes = std::fs::read_dir("/proc").ok()?.flatten();
-    let pids = processes.filter_map(|entry| as_cluster(entry.file_name().to_str()?.parse().ok()?));
+    let pids = all_processes().ok()?.flatten().filter_map(|it| as_cluster(it.pid));
     let mut pids = pids.filter(|pid| kijabi_files::is_same_for(pid.as_raw_nonzero().get(), &data));
     pids.find(|pid| open_files(*pid).any(|it| it.read_link().is_ok_and(|it| names.contains(&it))))
 }
 
 fn as_cluster(pid: i32) -> Option<Pid> {
-    let arguments = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    let mut arguments = arguments.split(|byte| *byte == 0);
-    let is_kijabi = arguments.next()?.ends_with(b"kijabi");
-    let is_cluster = arguments.any(|argument| argument == b"up" || argument == b"run");
+    let arguments = kijabi_files::arguments_of(pid);
+    let is_kijabi = arguments.first()?.as_encoded_bytes().ends_with(b"kijabi");
+    let is_cluster = arguments.iter().any(|argument| argument == "up" || argument == "run");
     (is_kijabi && is_cluster).then(|| Pid::from_raw(pid)).flatten()
 }
 
@@ -98,10 +97,10 @@ pub(crate) async fn stop(pid: Pid) -> anyhow::Result<()> {
 
 /// Waits until a process has released its locks and ports. It loses its command line before that.
 async fn ends_in_time(pid: Pid) -> bool {
-    let (path, start) = (format!("/proc/{}/status", pid.as_raw_nonzero()), clock::now());
+    let Ok(process) = Process::new(pid.as_raw_nonzero().get()) else { return true };
+    let start = clock::now();
     while start.elapsed() < STOP_TIMEOUT {
-        let Ok(status) = std::fs::read_to_string(&path) else { return true };
-        if status.contains("\nState:\tZ") && status.contains("\nThreads:\t1\n") {
+        if process.stat().ok().is_none_or(|it| it.state == 'Z' && it.num_threads == 1) {
             return true;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;

@@ -51,7 +51,7 @@ pub(crate) fn load(data: &Path) -> anyhow::Result<Vec<String>> {
 /// The configured interfaces that do not exist, for example after a typo or a hardware change.
 pub(crate) fn missing(data: &Path) -> Vec<String> {
     let all = load(data).unwrap_or_default().into_iter();
-    all.filter(|name| !super::offline::has_device(&format!("{name}:"))).collect()
+    all.filter(|name| !super::offline::has_device(|it| it == name)).collect()
 }
 
 /// Closes the ports before anything listens. The returned future restores the rules after a flush.

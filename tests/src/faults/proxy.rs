@@ -7,8 +7,7 @@
 //! Members with names get an address for each dialer, which tells who has dialed. Without names the
 //! dialer is looked up among the machine's sockets, which is slow, and only cuts are supported.
 
-use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -17,6 +16,7 @@ use kijabi_common::tasks::{self, Shutdown};
 use kijabi_common::{clock, rng};
 use kijabi_faults::oracle::{Conditions, Member};
 use kijabi_faults::schedule::{Link, Names};
+use procfs::process::{FDTarget, Process};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -159,14 +159,14 @@ impl Links {
 
     /// The member whose process has the other end of a connection that came from `port`.
     fn dialer(&self, port: u16, own_port: u16) -> Option<usize> {
-        let inode = inode_of(port, own_port)?;
-        let socket = format!("socket:[{inode}]");
+        let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let mut sockets = procfs::net::tcp().ok()?.into_iter();
+        let socket =
+            sockets.find(|it| it.local_address == at(port) && it.remote_address == at(own_port))?;
         (0..self.size()).find(|member| {
-            let pid = self.pids[*member].load(Ordering::SeqCst);
-            let Ok(files) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
-            files.flatten().any(|file| {
-                fs::read_link(file.path()).is_ok_and(|to| to.to_str() == Some(socket.as_str()))
-            })
+            let process = Process::new(self.pids[*member].load(Ordering::SeqCst) as i32);
+            let Ok(files) = process.and_then(|it| it.fd()) else { return false };
+            files.flatten().any(|file| file.target == FDTarget::Socket(socket.inode))
         })
     }
 }
@@ -260,18 +260,6 @@ impl Proxied {
             () = deliver => {}
         }
     }
-}
-
-/// The inode of the socket that is bound to `port` and connected to `remote`, both on loopback.
-fn inode_of(port: u16, remote: u16) -> Option<String> {
-    const LOOPBACK: &str = "0100007F";
-    let table = fs::read_to_string("/proc/net/tcp").ok()?;
-    let (local, remote) = (format!("{LOOPBACK}:{port:04X}"), format!("{LOOPBACK}:{remote:04X}"));
-    table.lines().find_map(|line| {
-        let mut words = line.split_whitespace().skip(1);
-        let found = words.next()? == local && words.next()? == remote;
-        found.then(|| words.nth(6).unwrap_or_default().to_owned())
-    })
 }
 
 /// Listens at the first of `ports` in front of `member`, whose own port is the second.

@@ -25,10 +25,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The most memory that the member has had so far, in bytes.
 fn peak(member: &mut Member) -> u64 {
-    let status = format!("/proc/{}/status", member.program().pid());
-    let status = std::fs::read_to_string(status).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-    line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
+    let process = procfs::process::Process::new(member.program().pid() as i32).unwrap();
+    process.status().unwrap().vmhwm.unwrap() << 10
 }
 
 fn put(key: &str, value: Vec<u8>) -> pb::PutRequest {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use kijabi_common::clock;
+use procfs::process::Process;
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 
@@ -52,7 +53,5 @@ fn cpu_nanos() -> u64 {
 }
 
 fn resident_bytes() -> Option<u64> {
-    let figures = std::fs::read_to_string("/proc/self/statm").ok()?;
-    let pages: u64 = figures.split(' ').nth(1)?.parse().ok()?;
-    Some(pages * rustix::param::page_size() as u64)
+    Some(Process::myself().ok()?.statm().ok()?.resident * procfs::page_size())
 }

@@ -272,11 +272,7 @@ pub(crate) fn running(paths: &Paths) -> Option<OwnedFd> {
     let pid: i32 = std::fs::read_to_string(paths.pid_file()).ok()?.trim().parse().ok()?;
     // The pidfd is opened before the command line is read: a reused pid cannot slip in between.
     let process = rustix::process::pidfd_open(Pid::from_raw(pid)?, PidfdFlags::empty()).ok()?;
-    let command = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    let config = paths.config_file();
-    let ours =
-        command.split(|byte| *byte == 0).any(|arg| arg == config.as_os_str().as_encoded_bytes());
-    ours.then_some(process)
+    kijabi_files::arguments_of(pid).contains(&paths.config_file().into()).then_some(process)
 }
 
 /// Sends SIGTERM, then SIGKILL after ten seconds.

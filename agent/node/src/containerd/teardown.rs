@@ -136,26 +136,18 @@ async fn remove_pods(paths: &Paths) {
 
 /// Kills shims of our containerd and whatever still is in our cgroups.
 fn kill_leftovers(paths: &Paths) {
-    let socket = paths.socket.as_os_str().as_encoded_bytes();
-    let Ok(processes) = std::fs::read_dir("/proc") else { return };
-    for entry in processes.flatten() {
-        let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else {
-            continue;
-        };
-        let Some(raw) = Pid::from_raw(pid) else { continue };
+    let ours = [paths.cgroup(), cgroup_names::as_slice(&paths.cgroup())].map(|it| it + "/");
+    for found in procfs::process::all_processes().into_iter().flatten().flatten() {
+        let Some(pid) = Pid::from_raw(found.pid) else { continue };
         // The pidfd comes first: what is read afterwards is about this very process.
-        let Ok(process) = rustix::process::pidfd_open(raw, PidfdFlags::empty()) else { continue };
-        let command = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();
-        let mut args = command.split(|byte| *byte == 0);
-        let shim = args.next().is_some_and(|name| {
-            name.rsplit(|byte| *byte == b'/')
-                .next()
-                .is_some_and(|n| n.starts_with(b"containerd-shim"))
-        }) && args.any(|arg| arg == socket)
-            && kijabi_files::is_same_for(pid, &paths.data);
-        let group = std::fs::read_to_string(entry.path().join("cgroup")).unwrap_or_default();
-        let ours = [paths.cgroup(), cgroup_names::as_slice(&paths.cgroup())];
-        if shim || ours.iter().any(|ours| group.contains(&format!(":{ours}/"))) {
+        let Ok(process) = rustix::process::pidfd_open(pid, PidfdFlags::empty()) else { continue };
+        let arguments = kijabi_files::arguments_of(found.pid);
+        let program = arguments.first().and_then(|it| Path::new(it).file_name());
+        let is_shim = program.is_some_and(|it| it.to_string_lossy().starts_with("containerd-shim"))
+            && arguments.iter().any(|it| it == paths.socket.as_os_str())
+            && kijabi_files::is_same_for(found.pid, &paths.data);
+        let mut groups = found.cgroups().into_iter().flatten();
+        if is_shim || groups.any(|group| ours.iter().any(|it| group.pathname.starts_with(it))) {
             let _ = rustix::process::pidfd_send_signal(&process, Signal::KILL);
         }
     }

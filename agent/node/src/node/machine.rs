@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 
+use procfs::{Current as _, LoadAverage};
 use rustix::fs::StatVfs;
 
 use super::settings::Settings;
+use crate::meminfo::Meminfo;
 
 /// The facts a Node reports about its machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,7 +43,7 @@ impl Machine {
         let disk = rustix::fs::statvfs(data).map_or(0, |stat| stat.f_blocks * stat.f_frsize);
         Self {
             cpus: std::thread::available_parallelism().map_or(1, |count| count.get() as u64),
-            memory_bytes: meminfo("MemTotal").unwrap_or(0),
+            memory_bytes: Meminfo::read().bytes("MemTotal").unwrap_or(0),
             disk_bytes: disk,
             huge_pages: huge_pages(),
             kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
@@ -68,15 +70,6 @@ impl Machine {
             boot_id: id.to_owned(),
         }
     }
-}
-
-/// One value of /proc/meminfo in bytes.
-fn meminfo(key: &str) -> Option<u64> {
-    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
-    let line =
-        text.lines().find(|line| line.starts_with(key) && line[key.len()..].starts_with(':'))?;
-    let kibibytes: u64 = line.split_whitespace().nth(1)?.parse().ok()?;
-    Some(kibibytes * 1024)
 }
 
 fn os_image(os_release: &str) -> String {
@@ -114,7 +107,7 @@ pub(super) fn tasks_max() -> Option<u64> {
 
 /// Bytes of memory that can still be used.
 pub(crate) fn memory_left() -> Option<u64> {
-    meminfo("MemAvailable")
+    Meminfo::read().bytes("MemAvailable")
 }
 
 /// Only the initial user namespace maps all IDs to themselves.
@@ -140,17 +133,12 @@ impl Pressure {
     /// Compares the machine with the `evictionHard` thresholds.
     pub fn read(data: &Path, settings: &Settings) -> Self {
         let disk = rustix::fs::statvfs(data).is_ok_and(|stat| is_short(&stat, settings));
-        let processes = || {
-            let load = std::fs::read_to_string("/proc/loadavg").ok()?;
-            load.split_whitespace().nth(3)?.split_once('/')?.1.parse::<u64>().ok()
-        };
-        let pid = match (tasks_max(), processes()) {
-            (Some(max), Some(used)) => {
-                max.saturating_sub(used) < settings.threshold("pid.available", max)
-            }
-            _ => false,
-        };
-        let threshold = settings.threshold("memory.available", meminfo("MemTotal").unwrap_or(0));
+        let pid = tasks_max().zip(LoadAverage::current().ok()).is_some_and(|(max, load)| {
+            // The field `max` is the number of tasks that exist.
+            max.saturating_sub(load.max.into()) < settings.threshold("pid.available", max)
+        });
+        let total = Meminfo::read().bytes("MemTotal").unwrap_or(0);
+        let threshold = settings.threshold("memory.available", total);
         let memory = memory_left().is_some_and(|bytes| bytes < threshold);
         Self { memory, disk, pid }
     }

@@ -1,8 +1,13 @@
 //! Reads the machine's usage and network counters from /proc. Those of a pod's network namespace
 //! are read through any of its processes.
 
+use std::collections::HashMap;
+
+use procfs::{CpuTime, CurrentSI as _, KernelStats};
+
 use super::cgroup::Usage;
 use super::pressure::Pressure;
+use crate::meminfo::Meminfo;
 
 /// Nanoseconds of one tick in /proc/stat.
 const TICK_NANOS: u64 = 10_000_000;
@@ -19,39 +24,32 @@ pub(crate) struct Interface {
 
 /// CPU time and memory of the whole machine.
 pub(super) fn usage() -> Usage {
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let usage = of_texts(&read("/proc/stat"), &read("/proc/meminfo"), &read("/proc/vmstat"));
+    let cpu = KernelStats::current().ok().map(|it| it.total);
+    let usage = of_counters(cpu, &Meminfo::read(), &procfs::vmstat().unwrap_or_default());
     Usage { pressure: Pressure::read(|name| format!("/proc/pressure/{name}").into()), ..usage }
 }
 
-fn of_texts(stat: &str, meminfo: &str, vmstat: &str) -> Usage {
-    let cpu = stat.lines().next().unwrap_or_default();
-    let ticks: Vec<u64> =
-        cpu.split_whitespace().skip(1).map(|it| it.parse().unwrap_or(0)).collect();
-    let tick = |at: usize| ticks.get(at).copied().unwrap_or(0) * TICK_NANOS;
-    // The columns: user, nice, system, idle, iowait, irq, softirq and steal.
-    let (user, system) = (tick(0) + tick(1), tick(2) + tick(5) + tick(6) + tick(7));
-    let number = |text: &str, key: &str| {
-        let mut fields = text.lines().map(str::split_whitespace);
-        let mut line = fields.find(|line| line.clone().next() == Some(key))?;
-        line.nth(1)?.parse::<u64>().ok()
-    };
-    let bytes = |key: &str| number(meminfo, key).unwrap_or(0) * 1_024;
-    let total = bytes("MemTotal:");
-    let used = total.saturating_sub(bytes("MemFree:"));
+fn of_counters(cpu: Option<CpuTime>, meminfo: &Meminfo, events: &HashMap<String, i64>) -> Usage {
+    let user = cpu.as_ref().map_or(0, |it| it.user + it.nice) * TICK_NANOS;
+    let system = cpu.into_iter().flat_map(|it| [Some(it.system), it.irq, it.softirq, it.steal]);
+    let system = system.flatten().sum::<u64>() * TICK_NANOS;
+    let count = |key: &str| events.get(key).map_or(0, |it| *it as u64);
+    let bytes = |key: &str| meminfo.bytes(key).unwrap_or(0);
+    let total = bytes("MemTotal");
+    let used = total.saturating_sub(bytes("MemFree"));
     Usage {
         cpu_nanos: user + system,
         cpu_user_nanos: user,
         cpu_system_nanos: system,
         memory_bytes: used,
-        working_set_bytes: used.saturating_sub(bytes("Inactive(file):")),
-        rss_bytes: bytes("AnonPages:"),
-        cache_bytes: bytes("Cached:"),
-        mapped_bytes: bytes("Mapped:"),
-        swap_bytes: bytes("SwapTotal:").saturating_sub(bytes("SwapFree:")),
+        working_set_bytes: used.saturating_sub(bytes("Inactive(file)")),
+        rss_bytes: bytes("AnonPages"),
+        cache_bytes: bytes("Cached"),
+        mapped_bytes: bytes("Mapped"),
+        swap_bytes: bytes("SwapTotal").saturating_sub(bytes("SwapFree")),
         memory_limit: Some(total),
-        page_faults: number(vmstat, "pgfault").unwrap_or(0),
-        major_page_faults: number(vmstat, "pgmajfault").unwrap_or(0),
+        page_faults: count("pgfault"),
+        major_page_faults: count("pgmajfault"),
         ..Usage::default()
     }
 }
@@ -70,7 +68,7 @@ pub(super) fn interfaces_of_pod(process: u32) -> Vec<Interface> {
     parse(&std::fs::read_to_string(format!("/proc/{process}/net/dev")).unwrap_or_default())
 }
 
-/// All but `lo`.
+/// All but `lo`, in the kernel's order, which procfs loses: the summary shows the first.
 fn parse(table: &str) -> Vec<Interface> {
     let lines = table.lines().filter_map(|line| line.split_once(':'));
     let interfaces = lines.map(|(name, figures)| {
@@ -86,13 +84,17 @@ fn parse(table: &str) -> Vec<Interface> {
 
 #[cfg(test)]
 mod tests {
+    use procfs::FromReadSI as _;
+
     use super::*;
 
     #[test]
     fn the_machine_is_busy_when_it_is_neither_idle_nor_waiting() {
-        let stat = "cpu  10 1 5 1000 500 1 1 2 0 0\ncpu0 1 1 1 1";
+        let stat = b"cpu  10 1 5 1000 500 1 1 2 0 0\ncpu0 1 1 1 1\nctxt 1\nbtime 1\nprocesses 1";
+        let cpu = KernelStats::from_read(&stat[..], procfs::current_system_info()).unwrap().total;
         let meminfo = "MemTotal: 1000 kB\nMemFree: 300 kB\nInactive(file): 200 kB\n";
-        let usage = of_texts(stat, meminfo, "pgfault 7\n");
+        let usage =
+            of_counters(Some(cpu), &Meminfo(meminfo.into()), &[("pgfault".into(), 7)].into());
         assert_eq!(usage.cpu_nanos, 200_000_000);
         assert_eq!((usage.memory_bytes, usage.working_set_bytes), (700 << 10, 500 << 10));
         assert_eq!(usage.page_faults, 7);

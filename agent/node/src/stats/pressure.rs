@@ -41,14 +41,12 @@ impl Pressure {
 impl Stalls {
     fn parse(text: &str) -> Option<Self> {
         let line = |word: &str| {
-            let line = text.lines().find_map(|line| line.strip_prefix(word))?;
+            let line = text.lines().find(|line| line.starts_with(word))?;
+            let record = procfs::parse_pressure_record(line).ok()?;
             // The kernel writes each average with two decimals.
-            let number = |key: &str| -> Option<u64> {
-                let value = line.split(' ').find_map(|field| field.strip_prefix(key))?;
-                value.replace('.', "").parse().ok()
-            };
-            let averages = [number("avg10=")?, number("avg60=")?, number("avg300=")?];
-            Some(Waiting { averages, total: number("total=")? })
+            let averages = [record.avg10, record.avg60, record.avg300];
+            let averages = averages.map(|percent| (percent * 100.0).round() as u64);
+            Some(Waiting { averages, total: record.total })
         };
         // Before Linux 5.13 the CPU has no line `full`.
         Some(Self { some: line("some")?, full: line("full").unwrap_or_default() })

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use procfs::{CurrentSI as _, KernelStats};
 use serde_json::{Value, json};
 
 use super::cgroup::Usage;
@@ -137,9 +138,7 @@ fn pod_item(at: &str, pod: &PodSample, disk: Option<(&FsStats, &PodDisk)>) -> Va
 /// A start in nanoseconds since the epoch; 0 is the machine's.
 fn started(nanos: i64) -> String {
     let at = time::from_nanos(nanos).unwrap_or_else(|| {
-        let uptime = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
-        let seconds = uptime.split('.').next().and_then(|it| it.parse::<i64>().ok());
-        let started = time::now().as_second() - seconds.unwrap_or_default();
+        let started = KernelStats::current().map_or(0, |it| it.btime as i64);
         k8s_openapi::jiff::Timestamp::from_second(started).unwrap_or_default()
     });
     time::time(at).0.to_string()

@@ -11,6 +11,7 @@ use kijabi_common::clock::{self, Instant};
 use kijabi_store_bench::child::isolated;
 use kijabi_store_bench::load::usage::{cpu_s, status_kib};
 use parking_lot::Mutex;
+use procfs::process::{ClearRefs, Process};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
 use rustix::process::{Pid, Signal};
 use serde_json::json;
@@ -187,15 +188,15 @@ impl Roles {
         let usage = |name: &str, pid| Usage {
             name: name.to_owned(),
             cpu_s: cpu_s(pid),
-            rss_kib: status_kib(pid, "VmRSS:"),
-            anonymous_kib: status_kib(pid, "RssAnon:"),
-            peak_kib: status_kib(pid, "VmHWM:"),
+            rss_kib: status_kib(pid, |it| it.vmrss),
+            anonymous_kib: status_kib(pid, |it| it.rssanon),
+            peak_kib: status_kib(pid, |it| it.vmhwm),
         };
         let mut processes: Vec<Usage> =
             self.children.lock().iter().map(|(role, child)| usage(role, child.id())).collect();
         for pid in &self.foreign {
-            let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-            processes.push(usage(name.trim(), *pid));
+            let name = Process::new(*pid as i32).and_then(|it| it.stat()).map(|it| it.comm);
+            processes.push(usage(&name.unwrap_or_default(), *pid));
         }
         processes.push(usage("bench", std::process::id()));
         Sample { at: clock::now(), processes, device_bytes: self.device_bytes().unwrap_or(0) }
@@ -204,7 +205,8 @@ impl Roles {
     /// Lowers each role's peak of memory to its present use.
     pub(super) fn reset_peaks(&self) -> anyhow::Result<()> {
         for (role, child) in self.children.lock().iter() {
-            fs::write(format!("/proc/{}/clear_refs", child.id()), "5")
+            Process::new(child.id() as i32)
+                .and_then(|it| it.clear_refs(ClearRefs::PeakRSS))
                 .with_context(|| format!("cannot reset the peak memory of {role}"))?;
         }
         Ok(())
@@ -236,10 +238,14 @@ impl Roles {
     /// Kills a role, and starts it again with the same arguments.
     pub(super) fn restart(&self, role: &'static str) -> anyhow::Result<()> {
         let pid = self.group(role).with_context(|| format!("{role} does not run"))?;
-        let words = fs::read_to_string(format!("/proc/{pid}/cmdline"))?;
+        let words = Process::new(pid as i32)?.cmdline()?;
         self.stop(role);
         fs::copy(self.log(role), self.log(&format!("{role}-killed")))?;
-        self.spawn(role, &self.program, &words.split_terminator('\0').skip(1).collect::<Vec<_>>())
+        self.spawn(
+            role,
+            &self.program,
+            &words.iter().skip(1).map(String::as_str).collect::<Vec<_>>(),
+        )
     }
 
     pub(super) fn log(&self, role: &str) -> PathBuf {

@@ -1,9 +1,7 @@
 //! Resource usage of local servers, from `/proc` and their metrics.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +13,9 @@ use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike as _;
 use nix::time::ClockId;
 use nix::unistd::Pid;
+use procfs::net::TcpState;
+use procfs::process::{FDTarget, Process, Stat, Status, all_processes};
+use procfs::{CurrentSI as _, KernelStats};
 
 use super::dial::Dialer;
 
@@ -23,9 +24,6 @@ use super::dial::Dialer;
 const SETTLE_POLLS: usize = 100;
 const SETTLE_INTERVAL: Duration = Duration::from_millis(120);
 const SETTLE_CORES: f64 = 0.2;
-/// Fields of `/proc/PID/stat`, counted after the name, which may contain spaces.
-const STAT_PARENT: usize = 1;
-const STAT_GROUP: usize = 2;
 const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 const METRICS_BYTES_MAX: usize = 16 << 20;
 
@@ -96,19 +94,19 @@ impl Meters {
     }
 
     pub(super) async fn read(&self) -> Reading {
-        let total = |file: &str, name: &str| -> Option<u64> {
-            let each = self.pids.iter().map(|pid| field(&format!("/proc/{pid}/{file}"), name));
-            each.sum::<Option<u64>>().filter(|_| !self.pids.is_empty())
+        let bytes = |size: fn(&Status) -> Option<u64>| {
+            let each = self.pids.iter().map(|pid| size(&process(*pid)?.status().ok()?));
+            each.sum::<Option<u64>>().unwrap_or(0) * 1_024
         };
-        let bytes = |name: &str| total("status", name).unwrap_or(0) * 1_024;
         let (server_cpu_s, client_cpu_s) = (total_cpu_s(&self.pids), cpu_s(std::process::id()));
-        let written = total("io", "write_bytes:");
+        let written = self.pids.iter().map(|pid| Some(process(*pid)?.io().ok()?.write_bytes));
+        let written = written.sum::<Option<u64>>().filter(|_| !self.pids.is_empty());
         let mut usage = Usage {
             server_cpu_s,
             client_cpu_s,
-            rss_bytes: bytes("VmRSS:"),
-            rss_peak_bytes: bytes("VmHWM:"),
-            rss_own_bytes: bytes("RssAnon:"),
+            rss_bytes: bytes(|it| it.vmrss),
+            rss_peak_bytes: bytes(|it| it.vmhwm),
+            rss_own_bytes: bytes(|it| it.rssanon),
             written_bytes: written.unwrap_or(0),
             fsyncs: 0,
             others_cpu_s: machine_cpu_s() - server_cpu_s - client_cpu_s,
@@ -183,26 +181,22 @@ pub(crate) async fn settle(pids: &[u32]) -> f64 {
 }
 
 /// Threads that wait for the disk, which takes no CPU time.
-fn waiting_threads(pids: &[u32]) -> BTreeSet<PathBuf> {
-    let tasks = pids.iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")));
-    let is_waiting = |path: &PathBuf| fs::read_to_string(path).is_ok_and(|it| it.contains(") D "));
-    tasks.flatten().flatten().map(|it| it.path().join("stat")).filter(is_waiting).collect()
+fn waiting_threads(pids: &[u32]) -> BTreeSet<i32> {
+    let threads = pids.iter().filter_map(|pid| process(*pid)?.tasks().ok()).flatten().flatten();
+    threads.filter(|it| it.stat().is_ok_and(|it| it.state == 'D')).map(|it| it.tid).collect()
 }
 
 /// Time of all processes in seconds: all that is neither idle nor waiting for a disk.
 fn machine_cpu_s() -> f64 {
-    let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
-    let fields = stat.lines().next().unwrap_or_default().split_whitespace().skip(1);
-    let ticks: Vec<f64> = fields.filter_map(|field| field.parse().ok()).collect();
-    // user, nice, system; idle, iowait; irq, softirq, steal.
-    let busy: f64 = [0, 1, 2, 5, 6, 7].iter().filter_map(|at| ticks.get(*at)).sum();
-    busy / rustix::param::clock_ticks_per_second() as f64
+    let Ok(KernelStats { total, .. }) = KernelStats::current() else { return 0.0 };
+    let others: u64 = [total.irq, total.softirq, total.steal].into_iter().flatten().sum();
+    (total.user + total.nice + total.system + others) as f64 / procfs::ticks_per_second() as f64
 }
 
 /// CPU seconds of everything on the machine but this process and its children, running or ended.
 pub(crate) fn other_programs_cpu_s() -> f64 {
     let own = std::process::id();
-    let running = total_cpu_s(&processes_with(STAT_PARENT, own));
+    let running = total_cpu_s(&processes_with(|it| it.ppid == own as i32));
     machine_cpu_s() - cpu_s(own) - ended_children_cpu_s() - running
 }
 
@@ -225,79 +219,57 @@ pub(crate) fn ended_children_cpu_s() -> f64 {
 
 /// CPU seconds of a process group.
 pub fn group_cpu_s(group: u32) -> f64 {
-    total_cpu_s(&processes_with(STAT_GROUP, group))
+    total_cpu_s(&processes_with(|it| it.pgrp == group as i32))
 }
 
-fn processes_with(stat_field: usize, value: u32) -> Vec<u32> {
-    let matching = |entry: fs::DirEntry| {
-        let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
-        let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
-        let found = stat.rsplit_once(')')?.1.split_whitespace().nth(stat_field)?;
-        (found.parse::<u32>() == Ok(value)).then_some(pid)
-    };
-    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(matching).collect()
+fn process(pid: u32) -> Option<Process> {
+    Process::new(pid as i32).ok()
+}
+
+fn processes_with(is_wanted: impl Fn(&Stat) -> bool) -> Vec<u32> {
+    let all = all_processes().into_iter().flatten().flatten().filter_map(|it| it.stat().ok());
+    all.filter(is_wanted).map(|it| it.pid as u32).collect()
 }
 
 /// A size from `/proc/PID/status` in KiB.
-pub fn status_kib(pid: u32, name: &str) -> u64 {
-    field(&format!("/proc/{pid}/status"), name).unwrap_or(0)
-}
-
-/// The number after `name` in a file of `name value` lines.
-pub(crate) fn field(path: &str, name: &str) -> Option<u64> {
-    let text = fs::read_to_string(path).ok()?;
-    text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
+pub fn status_kib(pid: u32, size: fn(&Status) -> Option<u64>) -> u64 {
+    process(pid).and_then(|it| size(&it.status().ok()?)).unwrap_or(0)
 }
 
 /// The processes of the stores at these endpoints. None unless all are found on this machine: a
 /// proxy's usage, or that of some members only, would pass for the store's.
 pub(crate) fn local_pids(endpoints: &[String]) -> Vec<u32> {
-    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     // etcd and Kijabi both keep their log open.
-    let is_store = |files: &[String]| files.iter().any(|name| name.contains(".wal"));
-    let stores: Vec<(u32, Vec<String>)> =
-        pids.map(|pid| (pid, open_files(pid))).filter(|(_, files)| is_store(files)).collect();
+    let is_log = |file: &FDTarget| match file {
+        FDTarget::Path(path) => path.to_string_lossy().contains(".wal"),
+        _ => false,
+    };
+    let stores = all_processes().into_iter().flatten().flatten().filter_map(|process| {
+        let files: Vec<_> = process.fd().ok()?.flatten().map(|it| it.target).collect();
+        files.iter().any(is_log).then_some((process.pid as u32, files))
+    });
+    let stores: Vec<_> = stores.collect();
     let owner = |endpoint: &String| {
-        let socket = listener(endpoint)?;
+        let socket = FDTarget::Socket(listener(endpoint)?);
         stores.iter().find(|(_, files)| files.contains(&socket)).map(|(pid, _)| *pid)
     };
     let pids: Option<BTreeSet<u32>> = endpoints.iter().map(owner).collect();
     pids.into_iter().flatten().collect()
 }
 
-fn open_files(pid: u32) -> Vec<String> {
-    let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-    files.filter_map(|it| Some(fs::read_link(it.path()).ok()?.to_string_lossy().into())).collect()
-}
-
-/// The socket that accepts the connections to a loopback endpoint, as `/proc/PID/fd` names it.
-fn listener(endpoint: &str) -> Option<String> {
+/// The inode of the socket that accepts the connections to a loopback endpoint.
+fn listener(endpoint: &str) -> Option<u64> {
     let address = endpoint.rsplit_once("://").map_or(endpoint, |(_, rest)| rest);
     let address = address.trim_end_matches('/').replace("localhost:", "127.0.0.1:");
     let wanted = address.parse().ok().filter(|it: &SocketAddr| it.ip().is_loopback())?;
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(fs::read_to_string);
-    let sockets = tables.iter().flatten().flat_map(|table| table.lines().filter_map(listening));
-    let accepts = |ip: IpAddr| ip == wanted.ip() || ip.is_unspecified();
-    let sockets = sockets.filter(|(at, _)| at.port() == wanted.port() && accepts(at.ip()));
+    let sockets = [procfs::net::tcp(), procfs::net::tcp6()].into_iter().flatten().flatten();
+    let sockets = sockets
+        .filter(|it| it.state == TcpState::Listen && it.local_address.port() == wanted.port())
+        .map(|it| (it.local_address.ip().to_canonical(), it.inode))
+        .filter(|(ip, _)| *ip == wanted.ip() || ip.is_unspecified());
     let (_, inode) =
-        sockets.min_by_key(|(at, _)| (at.ip() != wanted.ip(), at.is_ipv4() != wanted.is_ipv4()))?;
-    Some(format!("socket:[{inode}]"))
-}
-
-/// The address and the inode in a line of `/proc/net/tcp` or `tcp6`, if that socket listens.
-fn listening(line: &str) -> Option<(SocketAddr, &str)> {
-    const LISTEN: &str = "0A";
-    let fields: Vec<&str> = line.split_whitespace().collect();
-    let [_, local, _, LISTEN, _, _, _, _, _, inode, ..] = fields[..] else { return None };
-    let (words, port) = local.split_once(':')?;
-    let word = |at| Some(u32::from_str_radix(words.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
-    let bytes = (0..words.len()).step_by(8).map(word).collect::<Option<Vec<_>>>()?.concat();
-    let ip = match <[u8; 4]>::try_from(&bytes[..]) {
-        Ok(octets) => IpAddr::from(octets),
-        Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical(),
-    };
-    Some((SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?), inode))
+        sockets.min_by_key(|(ip, _)| (*ip != wanted.ip(), ip.is_ipv4() != wanted.is_ipv4()))?;
+    Some(inode)
 }
 
 #[cfg(test)]
@@ -321,7 +293,7 @@ mod tests {
         let pid = std::process::id();
         let times = [pid; 3].map(cpu_s);
         assert!(times[0] < times[1] && times[1] < times[2], "in ticks: {times:?}");
-        assert!(status_kib(pid, "VmRSS:") > 0);
+        assert!(status_kib(pid, |it| it.vmrss) > 0);
         assert!(cpu_s(u32::MAX) <= 0.0, "there is no such process");
     }
 }

@@ -95,7 +95,7 @@ impl Run<'_> {
         segments_after(0).await?;
         fill(&store, puts, value_bytes).await?;
         segments_after(files(directory, ".segment")?.len()).await?;
-        let kib = status_kib(pid, "VmHWM:");
+        let kib = status_kib(pid, |it| it.vmhwm);
         kill_process(Pid::from_raw(pid.cast_signed()).context("no pid")?, Signal::TERM)?;
         ensure!(archiver.wait().await?.success(), "the archiver has failed");
         Ok(Sample::cost("the archiver's peak memory, MiB", kib as f64 / 1_024.0))

@@ -1,24 +1,21 @@
 //! Describes the machine and the disk of a run.
 
-use std::fs;
 use std::io::Write as _;
 use std::path::Path;
 
 use kijabi_common::clock;
+use procfs::{CpuInfo, Current as _, Meminfo};
 
-use crate::load::usage;
 use crate::stats::median;
 
 pub(super) fn machine() -> String {
-    let read = |path| fs::read_to_string(path).unwrap_or_default();
-    let processors = read("/proc/cpuinfo");
-    let model = processors.lines().find_map(|it| it.strip_prefix("model name")?.split_once(':'));
+    let processors = CpuInfo::current().ok();
     format!(
         "{}, {} cores, {:.0} GiB, Linux {}",
-        model.map_or(std::env::consts::ARCH, |it| it.1.trim()),
+        processors.as_ref().and_then(|it| it.model_name(0)).unwrap_or(std::env::consts::ARCH),
         std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
-        usage::field("/proc/meminfo", "MemTotal:").unwrap_or(0) as f64 / f64::from(1 << 20),
-        read("/proc/sys/kernel/osrelease").trim(),
+        Meminfo::current().map_or(0, |it| it.mem_total) as f64 / f64::from(1 << 30),
+        rustix::system::uname().release().to_string_lossy(),
     )
 }
 
@@ -31,10 +28,10 @@ pub(super) fn disk(directory: &Path) -> std::io::Result<String> {
         file.sync_data()?;
         millis.push(began.elapsed().as_secs_f64() * 1e3);
     }
-    let table = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    let mounts = table.lines().map(|line| line.split(' ').collect::<Vec<_>>());
-    let above =
-        mounts.filter(|it| it.len() > 2 && directory.starts_with(it[1].replace("\\040", " ")));
-    let [device, kind] = above.max_by_key(|it| it[1].len()).map_or(["?"; 2], |it| [it[0], it[2]]);
+    let mounts = procfs::mounts().unwrap_or_default();
+    // procfs leaves blanks escaped.
+    let above = mounts.iter().filter(|it| directory.starts_with(it.fs_file.replace("\\040", " ")));
+    let mount = above.max_by_key(|it| it.fs_file.len());
+    let [device, kind] = mount.map_or(["?"; 2], |it| [&it.fs_spec, &it.fs_vfstype]);
     Ok(format!("{device} ({kind}), {:.2} ms a sync", median(millis).unwrap_or_default()))
 }

@@ -142,7 +142,8 @@ impl Run<'_> {
         let from = Probe::new(source.endpoints())?;
         fill(&from, megabytes * 1_000_000 / VALUE_BYTES, VALUE_BYTES).await?;
         let memory = |store: &Cluster| {
-            let kib = store.pids().iter().map(|pid| status_kib(*pid, "VmHWM:")).max().unwrap_or(0);
+            let kib =
+                store.pids().iter().map(|pid| status_kib(*pid, |it| it.vmhwm)).max().unwrap_or(0);
             Sample::cost("peak memory while it gets the data, MiB", kib as f64 / 1_024.0)
         };
         if side == Side::Peer {

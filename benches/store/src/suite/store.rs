@@ -164,7 +164,8 @@ impl Target<'_> {
     ) -> anyhow::Result<Vec<Sample>> {
         let mut samples = Vec::new();
         let memory = |name: &str| {
-            let kib = self.common.server_pid.iter().map(|pid| status_kib(*pid, "VmRSS:")).max();
+            let kib =
+                self.common.server_pid.iter().map(|pid| status_kib(*pid, |it| it.vmrss)).max();
             let mib = kib.filter(|kib| *kib > 0)? as f64 / 1_024.0;
             Some(Sample::cost(format!("memory of a member {name}, MiB"), mib))
         };

@@ -1,5 +1,9 @@
 //! Prometheus' standard `process_*` metrics, read from `/proc` at scrape time.
+//!
+//! The collector of `prometheus` lacks five of these series, and has other help texts.
 
+use procfs::process::Process;
+use procfs::{CurrentSI as _, KernelStats};
 use prometheus::{Counter, Gauge, IntCounter, IntGauge, Registry};
 
 use super::register;
@@ -66,11 +70,15 @@ impl ProcessMetrics {
             self.received_bytes.inc_by(received.saturating_sub(self.received_bytes.get()));
             self.sent_bytes.inc_by(sent.saturating_sub(self.sent_bytes.get()));
         }
-        let Some(seen) = ProcessStat::now() else { return };
-        self.cpu_seconds.inc_by((seen.cpu_seconds - self.cpu_seconds.get()).max(0.0));
-        self.resident_bytes.set(seen.resident_bytes);
-        self.virtual_bytes.set(seen.virtual_bytes);
-        self.start_seconds.set(seen.start_seconds);
+        let Ok(stat) = Process::myself().and_then(|it| it.stat()) else { return };
+        let seconds = |ticks: u64| ticks as f64 / procfs::ticks_per_second() as f64;
+        let cpu_seconds = seconds(stat.utime + stat.stime);
+        self.cpu_seconds.inc_by((cpu_seconds - self.cpu_seconds.get()).max(0.0));
+        self.resident_bytes.set((stat.rss * procfs::page_size()) as i64);
+        self.virtual_bytes.set(stat.vsize as i64);
+        if let Ok(kernel) = KernelStats::current() {
+            self.start_seconds.set(kernel.btime as f64 + seconds(stat.starttime));
+        }
     }
 }
 
@@ -86,7 +94,7 @@ fn traffic() -> Option<(u64, u64)> {
     octets(&std::fs::read_to_string("/proc/self/net/netstat").ok()?)
 }
 
-/// From `/proc/self/net/netstat`: pairs of lines, names and values.
+/// From `/proc/self/net/netstat`, which procfs does not read: pairs of lines, names and values.
 fn octets(netstat: &str) -> Option<(u64, u64)> {
     let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("IpExt: "));
     let (names, values) = (lines.next()?, lines.next()?);
@@ -97,51 +105,19 @@ fn octets(netstat: &str) -> Option<(u64, u64)> {
     Some((value("InOctets")?, value("OutOctets")?))
 }
 
-struct ProcessStat {
-    cpu_seconds: f64,
-    resident_bytes: i64,
-    virtual_bytes: i64,
-    start_seconds: f64,
-}
-
-impl ProcessStat {
-    fn now() -> Option<Self> {
-        let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-        let boot = std::fs::read_to_string("/proc/stat").ok()?;
-        Self::read(&stat, &boot)
-    }
-
-    /// From `/proc/self/stat` and `/proc/stat`.
-    fn read(stat: &str, boot: &str) -> Option<Self> {
-        // The command name, in parentheses, may contain any character.
-        let (_, stat) = stat.rsplit_once(')')?;
-        let field = |number: usize| stat.split_whitespace().nth(number - 3);
-        let number = |n: usize| field(n).and_then(|field| field.parse::<i64>().ok());
-        let ticks = rustix::param::clock_ticks_per_second() as f64;
-        let booted = boot.lines().find_map(|line| line.strip_prefix("btime "))?;
-        Some(Self {
-            cpu_seconds: (number(14)? + number(15)?) as f64 / ticks,
-            virtual_bytes: number(23)?,
-            resident_bytes: number(24)? * rustix::param::page_size() as i64,
-            start_seconds: booted.trim().parse::<f64>().ok()? + number(22)? as f64 / ticks,
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn this_process_is_seen() {
-        let seen = ProcessStat::now().unwrap();
-        assert!(seen.resident_bytes > 1 << 20 && seen.virtual_bytes >= seen.resident_bytes);
-        assert!(seen.start_seconds > 1e9 && seen.cpu_seconds >= 0.0);
+        let seen = ProcessMetrics::new(&Registry::new());
+        seen.refresh();
+        let resident = seen.resident_bytes.get();
+        assert!(resident > 1 << 20 && seen.virtual_bytes.get() >= resident);
+        assert!(seen.start_seconds.get() > 1e9 && seen.cpu_seconds.get() >= 0.0);
         let (received, sent) = traffic().unwrap();
         assert_eq!(octets("IpExt: A InOctets OutOctets\nIpExt: 1 2 3\n"), Some((2, 3)));
         assert!(octets("IpExt: A\nIpExt: 1\n").is_none() && received.min(sent) < u64::MAX);
-        let odd = "1 (a) b c) S 1 1 1 0 -1 0 0 0 0 0 200 300 0 0 20 0 1 0 1000 4096 2 0";
-        let seen = ProcessStat::read(odd, "cpu 1\nbtime 5\n").unwrap();
-        assert!(seen.cpu_seconds > 0.0 && seen.virtual_bytes == 4096);
     }
 }

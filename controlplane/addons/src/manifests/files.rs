@@ -85,7 +85,8 @@ pub(crate) fn is_named_in_k3s(root: &Path, path: &Path, wanted: &str) -> bool {
         || (!wanted.is_empty() && directories.any(|it| it.as_os_str() == wanted))
 }
 
-/// Those of the files that some process has open for writing.
+/// Those of the files that some process has open for writing. procfs would garble a name that is
+/// not UTF-8.
 pub(crate) fn being_written(files: &[PathBuf]) -> BTreeSet<PathBuf> {
     let entries = |directory: PathBuf| std::fs::read_dir(directory).into_iter().flatten().flatten();
     let real: BTreeMap<_, _> =

@@ -2,7 +2,7 @@
 //!
 //! A probe that fails from the pod is repeated from the host, to locate the fault.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -55,11 +55,7 @@ async fn to_target(from: &Netns, families: Dual<Family>, target: &str) -> anyhow
 }
 
 async fn to_gateway(from: &Netns, families: Dual<Family>) -> anyhow::Result<String> {
-    let of_family = |family: Family| {
-        let routes =
-            std::fs::read_to_string(family.pick("/proc/net/route", "/proc/net/ipv6_route")).ok()?;
-        family.pick(gateway(&routes).map(IpAddr::V4), ipv6_gateway(&routes))
-    };
+    let of_family = |family: Family| family.pick(ipv4_gateway(), ipv6_gateway());
     let Some(gateway) = families.iter().find_map(of_family) else {
         return Ok("not tried: there is no default gateway; --egress names a target".to_owned());
     };
@@ -73,17 +69,15 @@ async fn to_gateway(from: &Netns, families: Dual<Family>) -> anyhow::Result<Stri
 }
 
 /// The first default route's gateway in the kernel's table.
-fn gateway(routes: &str) -> Option<Ipv4Addr> {
-    routes.lines().find_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let [_, "00000000", gateway, _, _, _, _, "00000000", ..] = fields[..] else { return None };
-        let gateway = Ipv4Addr::from(u32::from_str_radix(gateway, 16).ok()?.to_ne_bytes());
-        (!gateway.is_unspecified()).then_some(gateway)
-    })
+fn ipv4_gateway() -> Option<IpAddr> {
+    let routes = procfs::net::route().ok()?;
+    let default = routes.iter().find(|it| it.mask.is_unspecified() && !it.gateway.is_unspecified());
+    Some(default?.gateway.into())
 }
 
 /// The IPv6 default gateway. A link-local one is unreachable from another link.
-fn ipv6_gateway(routes: &str) -> Option<IpAddr> {
+fn ipv6_gateway() -> Option<IpAddr> {
+    let routes = std::fs::read_to_string("/proc/net/ipv6_route").ok()?;
     routes.lines().find_map(|line| {
         let [_, "00", _, _, gateway, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
             return None;

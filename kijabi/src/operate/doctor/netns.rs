@@ -80,10 +80,10 @@ fn namespace_of(uid: &str) -> Option<File> {
     let own = std::fs::metadata("/proc/self/ns/net").ok()?.ino();
     // The systemd cgroup driver uses underscores.
     let names = [format!("pod{uid}"), format!("pod{}", uid.replace('-', "_"))];
-    std::fs::read_dir("/proc").ok()?.flatten().find_map(|process| {
-        let cgroups = std::fs::read_to_string(process.path().join("cgroup")).ok()?;
-        names.iter().find(|name| cgroups.contains(name.as_str()))?;
-        let namespace = File::open(process.path().join("ns/net")).ok()?;
+    procfs::process::all_processes().ok()?.flatten().find_map(|process| {
+        let mut cgroups = process.cgroups().ok()?.into_iter();
+        cgroups.find(|it| names.iter().any(|name| it.pathname.contains(name)))?;
+        let namespace = process.open_relative("ns/net").ok()?;
         (namespace.metadata().ok()?.ino() != own).then_some(namespace)
     })
 }

@@ -4,6 +4,8 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use kijabi_store_base::limits::{STATE_BLOCK_CACHE_BYTES, STATE_WRITE_BUFFER_BYTES};
+use procfs::ProcessCGroups;
+use procfs::process::Process;
 
 const CACHE_BYTES_MAX: usize = 1 << 30;
 const BACKGROUND_JOBS_MAX: usize = 8;
@@ -11,10 +13,13 @@ const BACKGROUND_JOBS_MAX: usize = 8;
 pub(super) static SIZES: LazyLock<Sizes> = LazyLock::new(|| {
     let host = rustix::system::sysinfo();
     let memory = (host.totalram as usize).saturating_mul(host.mem_unit as usize);
-    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let limit = memory_limit(Path::new("/sys/fs/cgroup"), &groups).unwrap_or(memory);
+    let groups = Process::myself().and_then(|it| it.cgroups()).ok();
+    let limit = groups.and_then(|it| memory_limit(Path::new("/sys/fs/cgroup"), &it));
     // This counts the cgroup's CPU quota too.
-    Sizes::of(memory.min(limit), std::thread::available_parallelism().map_or(1, usize::from))
+    Sizes::of(
+        memory.min(limit.unwrap_or(memory)),
+        std::thread::available_parallelism().map_or(1, usize::from),
+    )
 });
 
 pub(super) struct Sizes {
@@ -40,17 +45,19 @@ impl Sizes {
     }
 }
 
-/// The lowest limit of the cgroups that `/proc/self/cgroup` lists, and of their ancestors.
-fn memory_limit(root: &Path, groups: &str) -> Option<usize> {
+/// The lowest limit of these cgroups and of their ancestors.
+fn memory_limit(root: &Path, groups: &ProcessCGroups) -> Option<usize> {
     let mut limits = Vec::new();
-    for line in groups.lines() {
-        let (mount, group, files) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            [_, "", group] => ("", group, &["memory.max", "memory.high"][..]),
-            [_, "memory", group] => ("memory", group, &["memory.limit_in_bytes"][..]),
+    for group in groups {
+        let mount = group.controllers.join(",");
+        let files: &[&str] = match mount.as_str() {
+            "" => &["memory.max", "memory.high"],
+            "memory" => &["memory.limit_in_bytes"],
             _ => continue,
         };
-        for group in Path::new(group.trim_start_matches('/')).ancestors() {
-            let read = |file| std::fs::read_to_string(root.join(mount).join(group).join(file)).ok();
+        for group in Path::new(group.pathname.trim_start_matches('/')).ancestors() {
+            let read =
+                |file| std::fs::read_to_string(root.join(&mount).join(group).join(file)).ok();
             limits.extend(files.iter().filter_map(|file| read(file)?.trim().parse::<usize>().ok()));
         }
     }
@@ -59,6 +66,8 @@ fn memory_limit(root: &Path, groups: &str) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
+    use procfs::FromRead as _;
+
     use super::*;
 
     #[test]
@@ -83,8 +92,9 @@ mod tests {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         }
-        let limits = ["0::/a/b\n", "3:cpu:/a\n2:memory:/docker/x\n", "0::/\n"]
-            .map(|it| memory_limit(root.path(), it));
+        let limits = ["0::/a/b\n", "3:cpu:/a\n2:memory:/docker/x\n", "0::/\n"].map(|it| {
+            memory_limit(root.path(), &ProcessCGroups::from_read(it.as_bytes()).unwrap())
+        });
         assert_eq!(limits, [Some(7), Some(9), None]);
     }
 }

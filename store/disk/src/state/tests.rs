@@ -30,12 +30,9 @@ fn compactions_run_at_the_priority_of_writes() {
         state.flush().unwrap();
     }
     state.compact_files();
-    let niceness = |thread: std::fs::DirEntry| {
-        let stat = std::fs::read_to_string(thread.path().join("stat")).ok()?;
-        stat.split_once("(rocksdb:low) ")?.1.split(' ').nth(16)?.parse::<i32>().ok()
-    };
-    let threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
-    let lowest = threads.filter_map(niceness).max();
+    let threads = procfs::process::Process::myself().unwrap().tasks().unwrap();
+    let threads = threads.flatten().filter_map(|it| it.stat().ok());
+    let lowest = threads.filter(|it| it.comm == "rocksdb:low").map(|it| it.nice as i32).max();
     assert_eq!(lowest, Some(rustix::process::getpriority_process(None).unwrap()));
 }
 

@@ -192,7 +192,7 @@ impl Target {
         let (before, began) = (cpu(), clock::now());
         let operations = work.await? as f64;
         let (seconds, after) = (began.elapsed().as_secs_f64(), cpu());
-        let kib = pids.iter().map(|pid| status_kib(*pid, "RssAnon:")).max();
+        let kib = pids.iter().map(|pid| status_kib(*pid, |it| it.rssanon)).max();
         let deferred = if self.has_quiet_client { 0.0 } else { settle(pids).await };
         Ok(Measurement {
             per_second: Some(operations / seconds),
