@@ -6,6 +6,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kijabi_log_file::Rotation;
+
 /// Further settings, for [`crate::Member::start_with`]. Begin with the default and set its fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -174,32 +176,6 @@ impl Default for LogSettings {
             outputs: vec!["default".into()],
             rotation: None,
         }
-    }
-}
-
-/// How a log file is rotated (`--log-rotation-config-json`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
-#[serde(default)]
-pub struct Rotation {
-    /// Megabytes after which a new file begins.
-    #[serde(rename = "maxsize")]
-    pub max_megabytes: u64,
-    /// Days after which an old file is deleted; 0 = never.
-    #[serde(rename = "maxage")]
-    pub max_days: u64,
-    /// Old files kept; 0 = all.
-    #[serde(rename = "maxbackups")]
-    pub max_backups: usize,
-    /// Whether the names of old files have local time.
-    #[serde(rename = "localtime")]
-    pub local_time: bool,
-    /// Whether old files are compressed.
-    pub compress: bool,
-}
-
-impl Default for Rotation {
-    fn default() -> Self {
-        Self { max_megabytes: 100, max_days: 0, max_backups: 0, local_time: false, compress: false }
     }
 }
 

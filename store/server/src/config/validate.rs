@@ -5,9 +5,10 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use kijabi_log_file::Rotation;
 use kijabi_store_base::limits;
 
-use super::settings::{Notice, Rotation, TlsFiles, TlsVersion};
+use super::settings::{Notice, TlsFiles, TlsVersion};
 use super::table::{self, Draft, RENAMED};
 use super::values::host_port;
 use super::{

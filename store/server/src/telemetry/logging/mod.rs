@@ -7,7 +7,6 @@ mod journal;
 pub mod lines;
 mod output;
 mod repeats;
-mod rotate;
 mod sample;
 
 use std::sync::Mutex;

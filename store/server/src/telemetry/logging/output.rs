@@ -5,9 +5,10 @@
 use std::io::{self, Write};
 use std::path::Path;
 
+use kijabi_log_file::LogFile;
+
 use super::LogError;
 use super::journal::Journal;
-use super::rotate::RotatingFile;
 use crate::config::LogSettings;
 
 /// All outputs.
@@ -45,7 +46,7 @@ fn open(name: &str, settings: &LogSettings) -> io::Result<Box<dyn Write + Send>>
         "stdout" => Box::new(io::stdout()),
         "systemd/journal" => Box::new(Journal::open()?),
         path => match settings.rotation {
-            Some(rotation) => Box::new(RotatingFile::open(Path::new(path), rotation)?),
+            Some(rotation) => Box::new(LogFile::open(Path::new(path), rotation)?),
             None => Box::new(std::fs::File::options().create(true).append(true).open(path)?),
         },
     })
