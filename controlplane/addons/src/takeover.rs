@@ -1,6 +1,7 @@
 //! Takes over the manifests and HelmCharts of a k3s server. Its files are only read, and each step
 //! is idempotent.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::Result;
@@ -47,11 +48,11 @@ pub fn copy_manifests(server: &Path, target: &Path) -> Result<usize, String> {
         if stamp.is_none() || is_packaged(relative) || copy.exists() {
             continue;
         }
-        let draft = copy.with_file_name(".copying");
-        std::fs::create_dir_all(copy.parent().unwrap_or(target))
-            .and_then(|()| std::fs::copy(&path, &draft))
-            .and_then(|_| std::fs::rename(&draft, &copy))
-            .map_err(|error| format!("cannot copy {}: {error}", path.display()))?;
+        let write = || {
+            std::fs::create_dir_all(copy.parent().unwrap_or(target))?;
+            kijabi_files::replace(&copy, &std::fs::read(&path)?, path.metadata()?.mode() & 0o777)
+        };
+        write().map_err(|error| format!("cannot copy {}: {error}", path.display()))?;
         count += 1;
     }
     Ok(count)

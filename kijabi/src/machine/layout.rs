@@ -29,7 +29,7 @@ pub(crate) const LAST_ERROR: &str = "last-error";
 /// removes the rest.
 const OWN: [(&str, &[&str]); 6] = [
     (INHERITED_DIR, &["*file", "*-config"]),
-    (HISTORY_DIR, &["db", "download", kijabi_history::IMPORT_FILE]),
+    (HISTORY_DIR, &["db", "download", "import.part", kijabi_history::IMPORT_FILE]),
     ("store", &["member", "member.new", "member.replaced", "restore.new", "LOCK"]),
     ("node", &["ca.crt", "client.pem", "serving.crt", "serving.key"]),
     ("agent", &["kubelet.crt", "kubelet.key", "client-ca.crt"]),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use http_body_util::BodyExt as _;
 use kijabi_common::{clock, tasks};
+use kijabi_files::Partial;
 use kijabi_history::{History, IMPORT_FILE};
 use kijabi_pki::Pki;
 use tokio::io::AsyncWriteExt as _;
@@ -38,16 +39,14 @@ impl Peers {
         history: &Arc<History>,
         directory: &Path,
     ) -> Result<bool, Failure> {
-        let (part, whole) = (directory.join("download"), directory.join(IMPORT_FILE));
         for peer in self.addresses().await {
-            let imported = match self.download(peer, &part).await {
-                Ok(()) => {
-                    let (history, part, whole) = (history.clone(), part.clone(), whole.clone());
-                    tasks::blocking(move || take(&history, &part, &whole)).await??
+            let imported = match self.download(peer, &directory.join(IMPORT_FILE)).await {
+                Ok(partial) => {
+                    let history = history.clone();
+                    tasks::blocking(move || take(&history, partial)).await??
                 }
                 Err(error) => Err(error.to_string()),
             };
-            let _ = tokio::fs::remove_file(&part).await;
             match imported {
                 Ok(()) => {
                     tracing::info!(%peer, "copied the history of another API server");
@@ -90,24 +89,21 @@ impl Peers {
         Ok(response)
     }
 
-    async fn download(&self, peer: SocketAddr, to: &Path) -> Result<(), body::BoxError> {
-        let response = self.get(peer, DUMP_PATH).await?;
-        let (mut from, mut file) = (response.into_body(), tokio::fs::File::create(to).await?);
+    async fn download(&self, peer: SocketAddr, to: &Path) -> Result<Partial, body::BoxError> {
+        let mut from = self.get(peer, DUMP_PATH).await?.into_body();
+        let partial = Partial::private(to)?;
+        let mut file = tokio::fs::File::from_std(partial.file().try_clone()?);
         while let Some(frame) = timeout(HISTORY_PEER_SILENCE_MAX, from.frame()).await? {
             file.write_all(&frame?.into_data().unwrap_or_default()).await?;
         }
         file.flush().await?;
-        Ok(file.sync_all().await?)
+        Ok(partial)
     }
 }
 
 /// Imports a download. The inner error rejects only this download.
-fn take(
-    history: &History,
-    part: &Path,
-    whole: &Path,
-) -> Result<Result<(), String>, kijabi_history::Error> {
-    let theirs = match kijabi_history::inspect(part) {
+fn take(history: &History, download: Partial) -> Result<Result<(), String>, kijabi_history::Error> {
+    let theirs = match kijabi_history::inspect(download.path()) {
         Ok(theirs) => theirs,
         Err(error) => return Ok(Err(error.to_string())),
     };
@@ -117,6 +113,6 @@ fn take(
     {
         return Ok(Err("it begins later than this one".into()));
     }
-    std::fs::rename(part, whole)?;
+    download.persist()?;
     history.import().map(Ok)
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use kijabi_common::tasks;
+use kijabi_files::Partial;
 
 use super::archive::history_beside;
 use crate::machine::layout::HISTORY_DIR;
@@ -45,12 +46,11 @@ pub(super) fn restore(snapshot: &Path, data: &Path) -> anyhow::Result<()> {
         return Ok(());
     }
     // The store may be on a disk of its own.
-    let part = directory.join("download");
     let copy = || {
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
-        std::fs::copy(&dump.0, &part)?;
-        File::open(&part)?.sync_all()?;
-        std::fs::rename(&part, directory.join(kijabi_history::IMPORT_FILE))
+        let partial = Partial::private(&directory.join(kijabi_history::IMPORT_FILE))?;
+        std::io::copy(&mut File::open(&dump.0)?, &mut partial.file())?;
+        partial.persist()
     };
     copy().with_context(|| format!("cannot restore the history to {}", directory.display()))
 }
