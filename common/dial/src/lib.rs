@@ -64,7 +64,8 @@ fn variable(name: &str) -> String {
     both.into_iter().flatten().find(|value| !value.is_empty()).unwrap_or_default()
 }
 
-/// Whether a server is on this machine, or in the list of `NO_PROXY`.
+/// Whether a server is on this machine, or in the list of `NO_PROXY`. hyper-util's `Matcher` has
+/// curl's rules, which differ from Go's for loopback, ports, `*.name` and `.name`.
 fn is_exempt(target: &Uri, list: &str) -> bool {
     let host = target.host().unwrap_or_default().trim_matches(['[', ']']).to_lowercase();
     let (address, port) =
@@ -93,14 +94,16 @@ mod tests {
 
     #[test]
     fn no_proxy_has_domains_ranges_and_ports() {
-        let list = "A.example, .b.example,c.example:8443,192.0.2.0/25,2001:db8::1,";
+        let list = "A.example, .b.example,c.example:8443,192.0.2.0/25,2001:db8::1,*.d.example,";
         let exempt = |host: &str| is_exempt(&format!("https://{host}/").parse().unwrap(), list);
         for host in "a.example x.a.example x.b.example c.example:8443 192.0.2.9 [2001:db8::1] [::1]"
             .split(' ')
         {
             assert!(exempt(host), "{host}");
         }
-        for host in ["xa.example", "b.example", "c.example", "192.0.2.200", "example."] {
+        assert!(exempt("x.d.example"));
+        for host in ["xa.example", "b.example", "c.example", "d.example", "192.0.2.200", "example."]
+        {
             assert!(!exempt(host), "{host}");
         }
     }

@@ -31,6 +31,22 @@ const RULES: &[(&[&str], &[&str], &str)] = &[
         "kijabi_common::backoff",
     ),
     (&["remove_dir_all"], &[], "kijabi_files::remove_tree"),
+    (
+        &["\"/proc/stat", "{pid}/stat", "/statm\"", "/proc/self/stat", "/proc/self/cgroup"],
+        &[],
+        "procfs",
+    ),
+    (&["/proc/loadavg", "/proc/vmstat", "/proc/net/tcp", "/proc/net/route"], &[], "procfs"),
+    (&["read_dir(\"/proc\")"], &["kijabi/src/program/previous.rs"], "procfs::process"),
+    (&["/proc/meminfo"], &["agent/node/src/meminfo.rs"], "procfs, or the agent's Meminfo"),
+    (&["/cmdline\""], &["common/files/"], "kijabi_files::arguments_of"),
+    // The add-ons and the agent only pass the variable on.
+    (
+        &["\"NO_PROXY\"", "proxy::matcher"],
+        &["common/dial/", "controlplane/addons/src/helm/", "agent/node/src/containerd/config.rs"],
+        "kijabi_dial",
+    ),
+    (&["T%H-%M-%S"], &["common/log-file/"], "kijabi_log_file"),
     (&["rng::unit())"], &["common/base/"], "kijabi_common::backoff::jitter"),
     (&["time::interval("], &["common/base/"], "kijabi_common::clock::every"),
     (
@@ -93,19 +109,19 @@ fn shared_code_is_not_written_again() {
 
 #[test]
 fn files_are_replaced_by_one_function() {
-    // These rotate logs, swap directories, or stream what does not fit into memory.
+    // These rotate logs, move directories, or stage a program for a later step.
     let others = [
         "agent/node/src/components/log.rs",
         "agent/node/src/volume/",
         "common/files/",
-        "controlplane/apiserver/src/security/audit/log.rs",
-        "controlplane/apiserver/src/history/peers.rs",
+        "common/log-file/",
+        "kijabi/src/program/install.rs",
         "kijabi/src/program/receiver.rs",
-        "store/server/src/telemetry/logging/rotate.rs",
+        "store/server/src/store/files/repair_state.rs",
     ];
     let found = product().into_iter().filter(|(name, text)| {
         text.contains("fs::rename(")
-            && (text.contains("fs::write(") || text.contains("write_all("))
+            && ["fs::write(", "fs::copy(", "write_all("].iter().any(|it| text.contains(it))
             && !others.iter().any(|it| name.starts_with(it))
     });
     assert_none(&found.map(|it| it.0 + ": use kijabi_files::replace").collect::<Vec<_>>());
