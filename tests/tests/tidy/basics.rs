@@ -46,6 +46,7 @@ const RULES: &[(&[&str], &[&str], &str)] = &[
         &["common/dial/", "controlplane/addons/src/helm/", "agent/node/src/containerd/config.rs"],
         "kijabi_dial",
     ),
+    (&["Message::query()"], &["agent/network/", "benches/"], "hickory_resolver"),
     (&["T%H-%M-%S"], &["common/log-file/"], "kijabi_log_file"),
     (&["rng::unit())"], &["common/base/"], "kijabi_common::backoff::jitter"),
     (&["time::interval("], &["common/base/"], "kijabi_common::clock::every"),
