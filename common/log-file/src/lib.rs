@@ -167,7 +167,7 @@ mod tests {
         for (rotation, kept, ending) in [
             (usual, &old[..], ".log"),
             (Rotation { max_backups: 2, ..usual }, &old[1..], ".log"),
-            (Rotation { max_days: 30, compress: true, ..usual }, &[], ".log.gz"),
+            (Rotation { max_days: 30, compress: true, ..usual }, &old[2..], ".log.gz"),
         ] {
             let root = tempfile::tempdir().unwrap();
             let folder = root.path().join("logs");
@@ -186,7 +186,7 @@ mod tests {
             assert_eq!(names, [kept, &["a-other.log", "a.log"]].concat());
             let time = backup.strip_suffix(ending).unwrap();
             assert_eq!(time.replace(char::is_numeric, "0"), "a-0000-00-00T00-00-00.000");
-            for name in [&backup, "a.log"] {
+            for name in [backup.as_str(), "a.log"] {
                 assert_eq!(folder.join(name).metadata().unwrap().mode() & 0o777, 0o600);
             }
         }
