@@ -94,15 +94,16 @@ case ${1:-} in
     up) down; up ;;
     down) down ;;
     exec) on_master "${@:2}" ;;
-    tool) PATH="$(dirname "$KIJABI_BINARY"):$PATH" python3 -m "tools.$2" "${@:3}" ;;
+    tool) PATH="$(dirname "$KIJABI_BINARY"):$PATH" PYTHONPATH="$packages:$root/tests" python3 -m "tools.$2" "${@:3}" ;;
     alone)
         PATH="$(dirname "$KIJABI_BINARY"):$PATH" python3 -m pytest -q -p xdist.plugin -p pytest_timeout \
             -n "${KIJABI_JOBS:-$(($(cores) < 4 ? 3 : 6))}" --dist loadfile "${@:2}"
         ;;
     python) echo "PYTHONPATH=${packages@Q} PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 $(python3 -c 'import sys; print(sys.executable)')" ;;
-    format) "$packages/bin/ruff" format -q --exclude '*.md' && "$packages/bin/ruff" check -q --fix ;;
+    format) cd .. && "$packages/bin/ruff" format -q && "$packages/bin/ruff" check -q --fix ;;
     lint)
-        "$packages/bin/ruff" format -q --exclude '*.md' --check
+        cd ..
+        "$packages/bin/ruff" format -q --check
         "$packages/bin/ruff" check -q
         python3 -m mypy
         ;;

@@ -3,4 +3,4 @@
 # lists what is new and not classified. CONTRIBUTING.md has the steps; --help has the arguments.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
-eval "$("$root/scripts/cluster-tests.sh" python)" '"$root/tests/cluster/tools/kubernetes_update.py" "$@"'
+eval "$("$root/scripts/cluster-tests.sh" python)" '"$root/tests/tools/kubernetes_update.py" "$@"'

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs stages of tests/cluster/tools/stages/table.py: `stages.sh GROUP [STAGE...]`; --help has the rest.
+# Runs stages of tests/tools/stages/table.py: `stages.sh GROUP [STAGE...]`; --help has the rest.
 # The functions are for the stages' commands.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -133,4 +133,4 @@ for name in KIJABI_{BINARY,OLDER_BINARY,OLDER_OPTIMISED,DIST,THIRD_PARTY,CONFORM
 done
 export -f cannot_run install_for_tests needs_root in_lab without_lab first_hour rust_tests tool count_conformance \
     build_go_example build_dist use_dist older_optimised speed build_arm64 is_debian container_obstacle as_root
-exec env -C tests/cluster python3 -m tools.stages "$@"
+exec env -C tests python3 -m tools.stages "$@"

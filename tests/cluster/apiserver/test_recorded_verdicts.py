@@ -1,4 +1,4 @@
-"""kube-apiserver's verdicts on objects with one changed field; `tools/api_diff` records them."""
+"""kube-apiserver's verdicts on objects with one changed field; `tests/tools/api_diff` records them."""
 
 import pytest
 

@@ -50,7 +50,7 @@ def test_a_power_cut_moves_all_but_stateful_pods(cluster):
     serve(cluster, "state", 3, "statefulsets")
     serve(cluster, "stays", 3, tolerations=[{"key": "node.kubernetes.io/unreachable", "operator": "Exists"}])
     print(seconds := failover.measure(cluster, port))
-    # Below Kubernetes' timing. tools/failover.py gives the figures.
+    # Below Kubernetes' timing. tests/tools/failover.py gives the figures.
     assert seconds.pop("stateless pods") < 50 and max(seconds.values()) < 13
     evicted = [it["metadata"] for it in cluster.client().pods.list() if "deletionTimestamp" in it["metadata"]]
     assert {it["labels"]["app"] for it in evicted} - {"new"} == {"web"}

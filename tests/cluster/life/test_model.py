@@ -1,4 +1,4 @@
-"""The gate's share of the model of a cluster's life. `make prove` runs many seeds; see tools/life.py."""
+"""The gate's share of the model of a cluster's life. `make prove` runs many seeds; see tests/tools/life.py."""
 
 import os
 import re

@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::lines;
 
 /// Valid objects of nearly every kind.
-const DOCUMENTS: &str = include_str!("../../cluster/tools/api_diff/seeds.yaml");
+const DOCUMENTS: &str = include_str!("../../tools/api_diff/seeds.yaml");
 
 fn documents() -> impl Iterator<Item = &'static str> {
     DOCUMENTS.split("\n---\n")

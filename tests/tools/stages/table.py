@@ -55,13 +55,13 @@ PARTS: dict[str, tuple[str, tuple[str, ...]]] = {
     "history": ("history", ("controlplane/history/", "controlplane/inspect/")),
     "store": ("store", (*STORE, "docs/guides/store", "examples/store/")),
     "operations": (
-        "cli life monitoring operations tools upgrade",
+        "cli life monitoring operations tooling upgrade",
         ("kijabi/src/", "scripts/", "packaging/", "docs/", "examples/", "README.md"),
     ),
 }
 # Most long tests are in these directories, so they are spread over more stages.
 LONG_PARTS = {name: directories for name, (directories, _) in PARTS.items()} | {
-    "operations": "cli monitoring operations tools upgrade",
+    "operations": "cli monitoring operations tooling upgrade",
     "life-a": "life/test_[a-e]*.py",
     "life-f": "life/test_[f-l]*.py",
     "life-m": "life/test_[m-r]*.py",

@@ -12,7 +12,7 @@ from typing import Any
 
 import yaml
 
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[2]
 Bugs = dict[str, dict[str, Any]]
 CONTROL_BUGS: Bugs = tomllib.loads((ROOT / "tests/control-simulation/bugs.toml").read_text())
 BUGS: Bugs = tomllib.loads((ROOT / "tests/simulation/bugs.toml").read_text())

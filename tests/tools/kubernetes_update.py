@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 import yaml
 
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[2]
 TABLE = ROOT / "controlplane/model/schema/kubernetes.txt"
 GATES = ROOT / "controlplane/kinds/gates.txt"
 MODULES = ["api", "apimachinery", "kube-aggregator", "metrics"]

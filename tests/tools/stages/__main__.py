@@ -12,7 +12,7 @@ from .record import Record, Result, Verdict
 from .run import Run, by_urgency, select
 from .table import GROUPS, Stage
 
-ROOT = Path(__file__).resolve().parents[4]
+ROOT = Path(__file__).resolve().parents[3]
 
 
 def row(name: str, result: Result | None, *remarks: str) -> str:
