@@ -11,7 +11,7 @@ source scripts/host.sh
 source scripts/resources.sh
 selection=$1 cores=$(cores)
 [[ $selection == @(crates|main|rest|long|etcd-3.7) ]] || { echo "no selection $selection" >&2; exit 2; }
-# tests/ports has blocks of ports for 16 processes.
+# The harness has blocks of ports for 16 processes.
 ((cores <= 8)) || cores=8
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -98,7 +98,7 @@ plan() {
     done
     while ((${#small[@]})); do
         # Those that start store members take minutes, and would leave a core idle at the end.
-        if [[ $name == store/server/@(it|auth) ]]; then job=pool-2-$((++jobs)); else job=pool-3-$((++jobs)); fi
+        if [[ $name == store/server/it ]]; then job=pool-2-$((++jobs)); else job=pool-3-$((++jobs)); fi
         echo "$name $program ${small[*]:0:40}" >"$work/$job"
         small=("${small[@]:40}")
     done

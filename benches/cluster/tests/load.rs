@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Parser;
-use kijabi_server::{Config, Member};
+use kijabi_server::{Member, embed};
 use kijabi_store_bench::load::{self, Bench};
 
 #[derive(Parser)]
@@ -26,13 +26,7 @@ async fn measured(bench: &Bench) -> load::Report {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_load_runs_and_is_accounted_for() {
     let directory = tempfile::tempdir().unwrap();
-    let config = Config {
-        data_dir: directory.path().join("data"),
-        listen_client_urls: vec!["http://127.0.0.1:0".into()],
-        listen_peer_urls: vec!["http://127.0.0.1:0".into()],
-        ..Config::default()
-    };
-    let member = Member::start(config).await.unwrap();
+    let member = Member::start(embed::config(directory.path().join("data"))).await.unwrap();
     let endpoint = member.client_urls().remove(0);
     for (load, events) in [
         ("put", false),

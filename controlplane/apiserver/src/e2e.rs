@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kijabi_harness::poll::eventually;
 use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
@@ -12,7 +13,7 @@ use tokio_rustls::TlsConnector;
 use crate::backend::cache::View;
 use crate::backend::registry::Registry;
 use crate::serve::tls::client_config;
-use crate::testing::Etcd;
+use crate::testing::start_etcd;
 use crate::{ApiServer, Config};
 
 const TEMPLATES: &str = "/api/v1/namespaces/default/podtemplates";
@@ -51,25 +52,21 @@ async fn send(server: &ApiServer, request: &str, body: &str) -> impl AsyncRead +
 
 /// Repeats a request until its response, which is returned, has this status code.
 async fn until(server: &ApiServer, code: &str, request: &str, body: &str) -> String {
-    let mut response = String::new();
-    for _ in 0..600 {
-        response.clear();
+    eventually(request, async || {
+        let mut response = String::new();
         send(server, request, body).await.read_to_string(&mut response).await.unwrap();
-        if response.starts_with(code) {
-            return response;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    panic!("{request}: {response}");
+        if response.starts_with(code) { Ok(response) } else { Err(response) }
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
 async fn a_server_is_unhealthy_while_a_task_panics_and_frees_its_port_when_it_stops() {
-    let (etcd, folder) = (Etcd::start().await, tempfile::tempdir().unwrap());
+    let (etcd, folder) = (start_etcd(), tempfile::tempdir().unwrap());
     let config = Config {
         listen: ([127, 0, 0, 1], 0).into(),
-        etcd_endpoints: vec![etcd.endpoint().to_owned()],
+        etcd_endpoints: vec![etcd.url.clone()],
         pki_dir: folder.path().join("pki"),
         ..Config::default()
     };

@@ -1,10 +1,11 @@
 //! The program `kijabi-store`, as its user meets it.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
+use kijabi_harness::poll;
+use kijabi_harness::process::Program;
 use serde_json::Value;
 use tempfile::{TempDir, tempdir};
 
@@ -38,7 +39,7 @@ fn refusal(directory: &Path, line: &str) -> String {
 
 /// A store of one member, which is killed when this is dropped.
 struct Store {
-    process: Child,
+    _program: Program,
     url: String,
     _directory: TempDir,
 }
@@ -47,18 +48,14 @@ impl Store {
     fn start() -> Self {
         let directory = tempdir().expect("a directory");
         let mut local = command(directory.path(), "store local --members=1 --port=0");
-        let mut process = local.stdout(Stdio::piped()).spawn().expect("start a store");
-        let mut lines = BufReader::new(process.stdout.take().expect("a pipe")).lines();
-        let line = lines.next().and_then(Result::ok).unwrap_or_default();
-        let url = line.trim_start_matches("export ETCDCTL_ENDPOINTS=").to_owned();
-        Self { process, url, _directory: directory }
-    }
-}
-
-impl Drop for Store {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        let program = Program::start(&mut local, &directory.path().join("log"));
+        let url = poll::blocking("the endpoints", poll::TIMEOUT, || {
+            let output = program.output();
+            let line =
+                output.split_once("export ETCDCTL_ENDPOINTS=").and_then(|it| it.1.split_once('\n'));
+            line.map(|it| it.0.to_owned()).ok_or_else(|| output.clone())
+        });
+        Self { _program: program, url, _directory: directory }
     }
 }
 

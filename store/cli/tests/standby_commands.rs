@@ -1,47 +1,39 @@
 //! `store --standby-of` and `standby`, as their user meets them.
 #![allow(clippy::unwrap_used, reason = "a test may")]
 
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::process::Command;
 
-use kijabi_common::clock;
-use kijabi_test_ports::free_url;
+use kijabi_harness::member::{Kind, Member};
+use kijabi_harness::poll;
 use serde_json::Value;
-use tempfile::TempDir;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_kijabi-store");
 
 fn command(line: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kijabi-store"));
+    let mut command = Command::new(PROGRAM);
     command.env_clear().args(line.split_whitespace());
     command
 }
 
-/// A member, which is killed when this is dropped.
-struct Store {
-    process: Child,
-    url: String,
-    _directory: TempDir,
-}
+/// A member, with the commands that ask it.
+struct Store(Member);
 
 impl Store {
     fn start(flags: &str) -> Self {
-        let (url, peer, directory) = (free_url(), free_url(), tempfile::tempdir().unwrap());
-        let mut store = command(&format!(
-            "store --listen-client-urls={url} --advertise-client-urls={url} --listen-peer-urls={peer} {flags}"
-        ));
-        let process = store.current_dir(&directory).stderr(Stdio::null()).spawn().unwrap();
-        Self { process, url, _directory: directory }
+        let flags: Vec<&str> = flags.split_whitespace().collect();
+        Self(Member::start_with(Kind::Line(&[PROGRAM, "store"]), &flags))
     }
 
     fn standby_of(source: &Self) -> Self {
         source.eventually("kv put colour blue");
-        let standby = Self::start(&format!("--standby-of={}", source.url));
+        let standby = Self::start(&format!("--standby-of={}", source.0.url));
         standby.eventually("standby status");
         standby
     }
 
     /// Standard output, or after exit code 1 both outputs.
     fn run(&self, line: &str) -> Result<String, String> {
-        let output = command(&format!("{line} --endpoints={}", self.url)).output().unwrap();
+        let output = command(&format!("{line} --endpoints={}", self.0.url)).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         match output.status.code() {
             Some(0) => Ok(text),
@@ -51,23 +43,12 @@ impl Store {
     }
 
     fn eventually(&self, line: &str) {
-        let started = clock::now();
-        while let Err(error) = self.run(line) {
-            assert!(started.elapsed() < Duration::from_secs(60), "{line}: {error}");
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        poll::blocking(line, poll::TIMEOUT, || self.run(line));
     }
 
     fn refuses(&self, line: &str, expected: &str) {
         let said = self.run(line).unwrap_err();
         assert!(said.contains(expected), "{line}: {said}");
-    }
-}
-
-impl Drop for Store {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

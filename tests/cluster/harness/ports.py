@@ -1,4 +1,4 @@
-"""Ports for the servers of tests. `tests/ports/src/lib.rs` has the same blocks, and says why."""
+"""Ports for the servers of tests. `tests/harness/src/ports.rs` has the same blocks, and says why."""
 
 import contextlib
 import functools

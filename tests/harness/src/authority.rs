@@ -8,22 +8,29 @@ use rcgen::{
     RevokedCertParams, SerialNumber, date_time_ymd,
 };
 
+/// The names of this machine, for a server's certificate.
+pub const LOCAL_HOSTS: &[&str] = &["127.0.0.1", "localhost"];
+
 /// A CA that writes its files into a directory.
-pub(crate) struct Authority {
+pub struct Authority {
     dir: PathBuf,
+    file: PathBuf,
     issuer: Issuer<'static, KeyPair>,
 }
 
 /// A certificate and its key in files.
 #[derive(Clone)]
-pub(crate) struct CertFiles {
-    pub(crate) cert: PathBuf,
-    pub(crate) key: PathBuf,
+pub struct CertFiles {
+    /// The certificate, as PEM.
+    pub cert: PathBuf,
+    /// Its key, as PEM.
+    pub key: PathBuf,
 }
 
 /// What is wrong with a certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Defect {
+#[expect(missing_docs, reason = "the names say it")]
+pub enum Defect {
     None,
     Expired,
     NotYetValid,
@@ -32,7 +39,8 @@ pub(crate) enum Defect {
 }
 
 impl Authority {
-    pub(crate) fn new(dir: &Path, name: &str) -> Self {
+    /// Makes a CA with this common name.
+    pub fn new(dir: &Path, name: &str) -> Self {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.distinguished_name = subject_name(name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -40,22 +48,18 @@ impl Authority {
         let key = KeyPair::generate().unwrap();
         let cert = params.self_signed(&key).unwrap();
         std::fs::create_dir_all(dir).unwrap();
-        write_atomically(&dir.join(format!("{name}.crt")), &cert.pem());
-        Self { dir: dir.to_owned(), issuer: Issuer::new(params, key) }
+        let file = dir.join(format!("{name}.crt"));
+        write_atomically(&file, cert.pem());
+        Self { dir: dir.to_owned(), file, issuer: Issuer::new(params, key) }
     }
 
-    pub(crate) fn file(&self, name: &str) -> PathBuf {
-        self.dir.join(format!("{name}.crt"))
+    /// The file with its own certificate.
+    pub fn file(&self) -> PathBuf {
+        self.file.clone()
     }
 
     /// Issues a certificate for a name, addresses and hosts.
-    pub(crate) fn issue(
-        &self,
-        name: &str,
-        serial: u64,
-        hosts: &[&str],
-        defect: Defect,
-    ) -> CertFiles {
+    pub fn issue(&self, name: &str, serial: u64, hosts: &[&str], defect: Defect) -> CertFiles {
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(hosts).unwrap();
         params.distinguished_name = subject_name(name);
@@ -77,13 +81,13 @@ impl Authority {
             cert: self.dir.join(format!("{name}-{serial}.crt")),
             key: self.dir.join(format!("{name}-{serial}.key")),
         };
-        write_atomically(&pair.cert, &cert.pem());
-        write_atomically(&pair.key, &key.serialize_pem());
+        write_atomically(&pair.cert, cert.pem());
+        write_atomically(&pair.key, key.serialize_pem());
         pair
     }
 
     /// Writes a revocation list.
-    pub(crate) fn revoke(&self, path: &Path, serials: &[u64], as_pem: bool) {
+    pub fn revoke(&self, path: &Path, serials: &[u64], as_pem: bool) {
         let revoked = serials.iter().map(|serial| RevokedCertParams {
             serial_number: SerialNumber::from(*serial),
             revocation_time: date_time_ymd(2020, 1, 1),
@@ -100,9 +104,7 @@ impl Authority {
         };
         let list = params.signed_by(&self.issuer).unwrap();
         let bytes = if as_pem { list.pem().unwrap().into_bytes() } else { list.der().to_vec() };
-        let new = path.with_extension("new");
-        std::fs::write(&new, bytes).unwrap();
-        std::fs::rename(new, path).unwrap();
+        write_atomically(path, bytes);
     }
 }
 
@@ -113,8 +115,8 @@ fn subject_name(name: &str) -> DistinguishedName {
 }
 
 /// Replaces a file by a rename, as certificate tools do.
-pub(crate) fn write_atomically(path: &Path, text: &str) {
+pub fn write_atomically(path: &Path, content: impl AsRef<[u8]>) {
     let new = path.with_extension("new");
-    std::fs::write(&new, text).unwrap();
+    std::fs::write(&new, content).unwrap();
     std::fs::rename(new, path).unwrap();
 }

@@ -50,9 +50,6 @@ fn probe(port: u16) -> std::io::Result<Socket> {
 }
 
 /// A TCP port that nobody listens on and that no other test is given.
-///
-/// # Panics
-/// If there is none.
 pub fn free_port() -> u16 {
     static OWN: LazyLock<Block> = LazyLock::new(|| Block::take().expect("a free block of ports"));
     OWN.next().expect("a free port")

@@ -17,9 +17,6 @@ pub struct Program {
 
 impl Program {
     /// Starts `command`, its output going to `log`.
-    ///
-    /// # Panics
-    /// If the program or the log file cannot be had.
     pub fn start(command: &mut Command, log: &Path) -> Self {
         let out = File::options().create(true).append(true).open(log).expect("open the log");
         let err = out.try_clone().expect("clone the log's handle");
@@ -42,15 +39,17 @@ impl Program {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
+    /// Waits until it has printed `text`, and returns all that it has printed.
+    pub fn wait_for(&self, text: &str) -> String {
+        poll::text(text, || self.output())
+    }
+
     /// Whether it still runs.
     pub fn runs(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
     }
 
     /// Sends a signal by name, such as `TERM`.
-    ///
-    /// # Panics
-    /// If `kill` cannot be run.
     pub fn signal(&self, name: &str) {
         let status =
             Command::new("kill").arg(format!("-{name}")).arg(self.pid().to_string()).status();
@@ -58,12 +57,9 @@ impl Program {
     }
 
     /// Waits for the end and returns the exit code, `None` if a signal ended it.
-    ///
-    /// # Panics
-    /// If it does not end within `limit`.
     pub fn wait(&mut self, limit: Duration) -> Option<i32> {
         let log = self.log.clone();
-        poll::eventually("the program's end", limit, || match self.child.try_wait() {
+        poll::blocking("the program's end", limit, || match self.child.try_wait() {
             Ok(Some(status)) => Ok(status.code()),
             Ok(None) => Err(format!("still running; its log is {}", log.display())),
             Err(error) => Err(error.to_string()),
@@ -85,10 +81,7 @@ impl Drop for Program {
 }
 
 /// The folder of the built programs: where this test's own executable was built into.
-///
-/// # Panics
-/// If the test's own path cannot be read.
-pub fn build_folder() -> PathBuf {
+fn build_folder() -> PathBuf {
     let own = std::env::current_exe().expect("the test's own path");
     // How deep a test lies below it depends on cargo's version.
     let folder = own.ancestors().find(|it| it.join(".cargo-lock").exists());
@@ -97,9 +90,6 @@ pub fn build_folder() -> PathBuf {
 
 /// The `kijabi` binary under test: the one that `KIJABI_BINARY` names, or else that of this tree,
 /// which the first call brings up to date.
-///
-/// # Panics
-/// If it is missing or cannot be built.
 pub fn kijabi() -> PathBuf {
     static BUILT: LazyLock<PathBuf> = LazyLock::new(build_kijabi);
     let path = std::env::var_os("KIJABI_BINARY").map_or_else(|| BUILT.clone(), PathBuf::from);
@@ -128,17 +118,11 @@ fn build_kijabi() -> PathBuf {
 }
 
 /// Runs `command` to its end and returns its output.
-///
-/// # Panics
-/// If it cannot be started.
 pub fn run(command: &mut Command) -> Output {
     command.output().unwrap_or_else(|error| panic!("cannot run {command:?}: {error}"))
 }
 
 /// Runs `command`, which must succeed, and returns what it printed.
-///
-/// # Panics
-/// If it fails.
 pub fn succeed(command: &mut Command) -> String {
     let output = run(command);
     assert!(

@@ -9,11 +9,13 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+use crate::clients;
+use crate::poll::TIMEOUT;
+
 /// How long to wait for a call that may block for ever.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The calls that may block. Only for these does a timeout count as being authorized.
 const BLOCKING_CALLS: [&str; 4] = ["/Watch", "/Lock", "/Campaign", "/Observe"];
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Passes messages as bytes.
 #[derive(Clone, Copy, Default)]
@@ -51,23 +53,25 @@ impl Decoder for RawCodec {
 
 /// A client of one member.
 #[derive(Clone)]
-pub(crate) struct RawClient {
+pub struct RawClient {
     channel: Channel,
     /// Whether requests carry the gateway's header.
-    pub(crate) through_gateway: bool,
+    pub through_gateway: bool,
 }
 
 impl RawClient {
-    pub(crate) async fn connect(url: &str) -> Self {
-        Self::new(Channel::from_shared(url.to_owned()).unwrap().connect().await.unwrap())
+    /// Connects without TLS.
+    pub async fn connect(url: &str) -> Self {
+        Self::new(clients::grpc(url).await.channel())
     }
 
-    pub(crate) fn new(channel: Channel) -> Self {
+    /// A client on any connection.
+    pub fn new(channel: Channel) -> Self {
         Self { channel, through_gateway: false }
     }
 
     /// The first response to `message`; `None` if the stream ends or blocks without one.
-    pub(crate) async fn call(
+    pub async fn call(
         &self,
         path: &str,
         message: &[u8],
@@ -98,7 +102,7 @@ impl RawClient {
     }
 
     /// The response to a unary call that must succeed.
-    pub(crate) async fn call_ok<M: Message + Default>(
+    pub async fn call_ok<M: Message + Default>(
         &self,
         path: &str,
         message: &impl Message,

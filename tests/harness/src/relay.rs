@@ -1,4 +1,4 @@
-//! A TCP relay before the source, which can be cut, and can alter what the source sends.
+//! A TCP relay before a member, which can be cut, and can hold requests and alter responses.
 
 use std::sync::Arc;
 
@@ -8,27 +8,28 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 
-/// How a gRPC message begins that has only a token.
-const FENCE: [u8; 6] = [0, 0, 0, 0, 9, 9];
-
 #[derive(Default)]
 struct Settings {
     /// Triggered while it is cut.
     connections: Shutdown,
     replacement: Option<(Vec<u8>, Vec<u8>)>,
-    held_fence: Option<oneshot::Sender<Shutdown>>,
+    is_mute: bool,
+    held: Option<(Vec<u8>, oneshot::Sender<Shutdown>)>,
     /// Takes the new connections, which are then not relayed.
     diverted: Option<mpsc::Sender<TcpStream>>,
 }
 
-pub(crate) struct Relay {
-    pub(crate) url: String,
+/// Relays until it is dropped.
+pub struct Relay {
+    /// Where clients connect.
+    pub url: String,
     settings: Arc<Mutex<Settings>>,
     stop: Shutdown,
 }
 
 impl Relay {
-    pub(crate) async fn start(to: &str) -> Self {
+    /// Starts one to this URL.
+    pub async fn start(to: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let relay = Self { url, settings: Arc::default(), stop: Shutdown::new() };
@@ -54,30 +55,38 @@ impl Relay {
         relay
     }
 
-    pub(crate) fn cut(&self) {
+    /// Breaks the open connections, and closes new ones at once.
+    pub fn cut(&self) {
         self.settings.lock().connections.trigger();
     }
 
-    pub(crate) fn heal(&self) {
+    /// Relays new connections again.
+    pub fn heal(&self) {
         self.settings.lock().connections = Shutdown::new();
     }
 
+    /// Loses all responses from now on.
+    pub fn mute(&self) {
+        self.settings.lock().is_mute = true;
+    }
+
     /// Hands over the new connections, until the result is closed.
-    pub(crate) fn divert(&self) -> mpsc::Receiver<TcpStream> {
+    pub fn divert(&self) -> mpsc::Receiver<TcpStream> {
         let (sender, receiver) = mpsc::channel(64);
         self.settings.lock().diverted = Some(sender);
         receiver
     }
 
-    /// Resolves when the next request for a fence arrives, and holds it until the result is triggered.
-    pub(crate) fn hold_fence(&self) -> oneshot::Receiver<Shutdown> {
+    /// Resolves when the next request with these bytes arrives, and holds it until the result is
+    /// triggered.
+    pub fn hold(&self, bytes: &[u8]) -> oneshot::Receiver<Shutdown> {
         let (sender, receiver) = oneshot::channel();
-        self.settings.lock().held_fence = Some(sender);
+        self.settings.lock().held = Some((bytes.to_vec(), sender));
         receiver
     }
 
-    /// Replaces bytes by as many others, wherever one read from the source has them.
-    pub(crate) fn replace(&self, from: &[u8], to: &[u8]) {
+    /// Replaces bytes by as many others, wherever one read from the member has them.
+    pub fn replace(&self, from: &[u8], to: &[u8]) {
         self.settings.lock().replacement = Some((from.to_vec(), to.to_vec()));
     }
 }
@@ -101,6 +110,9 @@ async fn copy(
     let responding = async {
         let mut buffer = vec![0; 64 << 10];
         while let length @ 1.. = responses.read(&mut buffer).await? {
+            if settings.lock().is_mute {
+                continue;
+            }
             if let Some((from, to)) = &settings.lock().replacement
                 && let Some(at) = buffer[..length].windows(from.len()).position(|it| it == from)
             {
@@ -113,9 +125,9 @@ async fn copy(
     let requesting = async {
         let mut buffer = vec![0; 64 << 10];
         while let length @ 1.. = requests.read(&mut buffer).await? {
-            let is_fence = || buffer[..length].windows(FENCE.len()).any(|it| it == FENCE);
-            let held = settings.lock().held_fence.take_if(|_| is_fence());
-            if let Some(held) = held {
+            let has = |bytes: &[u8]| buffer[..length].windows(bytes.len()).any(|it| it == bytes);
+            let held = settings.lock().held.take_if(|(bytes, _)| has(bytes));
+            if let Some((_, held)) = held {
                 let release = Shutdown::new();
                 let _ = held.send(release.clone());
                 release.wait().await;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use kijabi_tests::process;
+use kijabi_harness::process;
 
 #[test]
 #[ignore = "needs etcd, 1 GiB in /dev/shm"]

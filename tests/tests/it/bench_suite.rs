@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use kijabi_tests::etcd::{Kind, Member};
-use kijabi_tests::poll;
-use kijabi_tests::process::{self, Program, succeed};
+use kijabi_harness::member::{Kind, Member};
+use kijabi_harness::process::{self, Program, succeed};
+use kijabi_harness::{clients, poll};
 use serde_json::Value;
 
 const LIMIT: Duration = Duration::from_secs(120);
@@ -200,9 +200,8 @@ fn a_load_that_fails_is_ranked_first_and_the_others_go_on() {
 #[ignore = "needs root, etcd 3.4"]
 fn a_store_of_somebody_else_keeps_its_keys_and_gets_no_others_also_after_ctrl_c() {
     let (member, directory) = (Member::start(Kind::Debians), tempfile::tempdir().unwrap());
-    let endpoints = format!("--endpoints={}", member.endpoint());
-    let etcdctl =
-        |line: &str| succeed(Command::new("etcdctl").arg(&endpoints).args(line.split(' ')));
+    let endpoints = format!("--endpoints={}", member.url);
+    let etcdctl = |line: &str| succeed(clients::etcdctl(&member.url).args(line.split(' ')));
     for key in ["00000001", "/kijabi-bench/other/00000001", "ready"] {
         etcdctl(&format!("put {key} theirs"));
     }
@@ -218,7 +217,7 @@ fn a_store_of_somebody_else_keeps_its_keys_and_gets_no_others_also_after_ctrl_c(
     assert_eq!(etcdctl("get --prefix "), before);
 
     let mut running = Program::start(&mut suite("--each=10m"), &directory.path().join("log"));
-    poll::eventually("its keys", LIMIT, || {
+    poll::blocking("its keys", LIMIT, || {
         (etcdctl("get --prefix --keys-only ").lines().count() > 6)
             .then_some(())
             .ok_or_else(|| "none yet".to_owned())
@@ -238,7 +237,7 @@ fn ctrl_c_leaves_no_process_and_no_data() {
         let out = directory.path().join("out");
         let mut command = suite(&out, &format!("--each=10m --sections={section}"));
         let mut running = Program::start(&mut command, &directory.path().join("log"));
-        let children = poll::eventually("the servers", LIMIT, || {
+        let children = poll::blocking("the servers", LIMIT, || {
             let found =
                 process::run(Command::new("pgrep").args(["-P", &running.pid().to_string()]));
             let pids = String::from_utf8(found.stdout).unwrap();

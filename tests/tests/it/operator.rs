@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::ConfigMap;
-use kijabi_tests::poll;
-use kijabi_tests::process::{self, Program};
+use kijabi_harness::poll;
+use kijabi_harness::process::{self, Program};
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::runtime::controller::{Action, Controller};
@@ -97,7 +97,7 @@ fn an_operator_reconciles_what_the_rules_admit() {
     let mut command = Command::new(process::kijabi());
     let cluster =
         Program::start(command.arg("test-cluster").env("TMPDIR", home), &home.join("log"));
-    let printed = poll::eventually("the kubeconfig", limit, || {
+    let printed = poll::blocking("the kubeconfig", limit, || {
         let output = cluster.output();
         let line =
             output.split_inclusive('\n').find(|it| it.starts_with('{') && it.ends_with('\n'));
@@ -107,7 +107,7 @@ fn an_operator_reconciles_what_the_rules_admit() {
     let kubectl_says = |arguments: &str, text: &str| {
         let mut kubectl = Command::new("kubectl");
         kubectl.args(arguments.split(' ')).current_dir(home);
-        poll::eventually(arguments, limit, || {
+        poll::blocking(arguments, limit, || {
             let output = process::run(kubectl.env("HOME", home).env("KUBECONFIG", &kubeconfig));
             let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
             if said.contains(text) { Ok(()) } else { Err(said) }

@@ -1,20 +1,13 @@
 //! Backup compatibility with etcd in both directions, and restoring three members from one snapshot.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
 use etcd_client::{Client, Compare, CompareOp, GetOptions, PutOptions, Txn, TxnOp};
-use kijabi_test_ports::free_port;
-use kijabi_tests::etcd::{Kind, Member};
-use kijabi_tests::poll;
-use kijabi_tests::process::{Program, kijabi, run, succeed};
-use tempfile::TempDir;
-
-async fn client(member: &Member) -> Client {
-    Client::connect([member.endpoint()], None).await.expect("connect")
-}
+use kijabi_harness::member::{Kind, Member};
+use kijabi_harness::process::{Program, kijabi, run, succeed};
+use kijabi_harness::{files, poll};
 
 /// Writes of every kind, with a compaction in the middle.
 async fn fill(client: &mut Client, first: u32) {
@@ -117,53 +110,53 @@ fn users(endpoint: &str) -> String {
 #[ignore = "needs etcd 3.4"]
 async fn keys_leases_and_users_go_to_etcd_and_come_back() {
     let member = Member::start(Kind::Ours);
-    fill(&mut client(&member).await, 0).await;
-    let before = seen(&mut client(&member).await).await;
+    fill(&mut member.client().await, 0).await;
+    let before = seen(&mut member.client().await).await;
     let files = tempfile::tempdir().unwrap();
 
     // Ours to theirs, from a running member by their tool and from a killed one by ours.
     let saved = files.path().join("saved");
-    let save = format!("--endpoints {} snapshot save {}", member.endpoint(), saved.display());
+    let save = format!("--endpoints {} snapshot save {}", member.url, saved.display());
     succeed(&mut etcdctl(&save));
-    let folder = member.kill();
+    let folder = member.into_dir();
     let exported = files.path().join("exported");
     let data = folder.path().join("data");
     succeed(&mut ours(&format!("export {} --data-dir {}", exported.display(), data.display())));
     for file in [&saved, &exported] {
         let debians = restored_by_debian(file);
-        assert_eq!(seen(&mut client(&debians).await).await, before);
+        assert_eq!(seen(&mut debians.client().await).await, before);
     }
 
     // Theirs to ours: a killed member whose database lags behind its log.
     let debians = restored_by_debian(&saved);
-    fill(&mut client(&debians).await, 1000).await;
-    add_users(&debians.endpoint());
-    let folder = debians.kill();
+    fill(&mut debians.client().await, 1000).await;
+    add_users(&debians.url);
+    let folder = debians.into_dir();
     let lags = ["--backend-batch-interval=1h", "--backend-batch-limit=1000000"];
     let debians = Member::start_in(Kind::Debians, folder, &lags);
-    let mut writer = client(&debians).await;
+    let mut writer = debians.client().await;
     for number in 0..150 {
         writer.put(format!("only in the log {number}"), "x", None).await.unwrap();
     }
-    let folder = debians.kill();
+    let folder = debians.into_dir();
     let data = folder.path().join("data");
     let back = tempfile::tempdir().unwrap();
     let import = format!("import {} {} -w json", data.display(), target(back.path()));
     let told: serde_json::Value = serde_json::from_str(&succeed(&mut ours(&import))).unwrap();
     assert!(told["replayed"].as_u64().unwrap() > 100, "{told}");
     let debians = Member::start_in(Kind::Debians, folder, &[]);
-    let (before, known) = (seen(&mut client(&debians).await).await, users(&debians.endpoint()));
+    let (before, known) = (seen(&mut debians.client().await).await, users(&debians.url));
     drop(debians);
     let member = Member::start_in(Kind::Ours, back, &[]);
-    assert_eq!(seen(&mut client(&member).await).await, before);
-    client(&member).await.put("goes on", "x", None).await.unwrap();
+    assert_eq!(seen(&mut member.client().await).await, before);
+    member.client().await.put("goes on", "x", None).await.unwrap();
 
     // And back once more, with users and roles.
     let saved = files.path().join("again");
-    let save = format!("backup save {} --endpoints {}", saved.display(), member.endpoint());
+    let save = format!("backup save {} --endpoints {}", saved.display(), member.url);
     succeed(&mut ours(&save));
     let debians = restored_by_debian(&saved);
-    assert_eq!(users(&debians.endpoint()), known);
+    assert_eq!(users(&debians.url), known);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -171,7 +164,7 @@ async fn keys_leases_and_users_go_to_etcd_and_come_back() {
 async fn a_running_members_folder_is_not_imported() {
     let member = Member::start(Kind::Debians);
     let back = tempfile::tempdir().unwrap();
-    let data = member.folder().join("data");
+    let data = member.dir.path().join("data");
     let import = format!("import {} {}", data.display(), target(back.path()));
     refused(&run(&mut ours(&import)), "is in use: stop the member first");
     assert!(!back.path().join("data").exists());
@@ -188,10 +181,10 @@ fn refused(output: &Output, expected: &str) {
 #[ignore = "needs etcd 3.4"]
 async fn a_snapshot_that_is_not_whole_is_refused_with_its_reason() {
     let member = Member::start(Kind::Debians);
-    fill(&mut client(&member).await, 0).await;
+    fill(&mut member.client().await, 0).await;
     let files = tempfile::tempdir().unwrap();
     let saved = files.path().join("saved");
-    let save = format!("backup save {} --endpoints {}", saved.display(), member.endpoint());
+    let save = format!("backup save {} --endpoints {}", saved.display(), member.url);
     succeed(&mut ours(&save));
     let status = succeed(&mut ours(&format!("backup status {} -w json", saved.display())));
     let status: serde_json::Value = serde_json::from_str(&status).unwrap();
@@ -200,7 +193,7 @@ async fn a_snapshot_that_is_not_whole_is_refused_with_its_reason() {
     for name in ["hash", "revision", "totalSize"] {
         assert_eq!(status[name], theirs[name], "{name}");
     }
-    let hash = format!("backup hash --endpoints {}", member.endpoint());
+    let hash = format!("backup hash --endpoints {}", member.url);
     let of_member = succeed(&mut ours(&hash));
     let of_file = succeed(&mut ours(&format!("backup hash {}", saved.display())));
     assert_eq!(of_member.split(", ").nth(1), of_file.split(", ").nth(1));
@@ -226,57 +219,32 @@ async fn a_snapshot_that_is_not_whole_is_refused_with_its_reason() {
     succeed(&mut ours(&restore));
     refused(&run(&mut ours(&restore)), "not empty or could not be read");
     let member = Member::start_in(Kind::Ours, new, &[]);
-    let status = client(&member).await.get("k01", None).await.unwrap();
+    let status = member.client().await.get("k01", None).await.unwrap();
     let raised = status.header().unwrap().revision();
     assert!(raised > 1_000_000_000, "{raised}");
 }
 
-struct Peers {
-    _folder: TempDir,
-    _programs: Vec<Program>,
-    endpoints: Vec<String>,
-}
-
 /// Makes three members from a snapshot and starts them.
-fn three_from(file: &Path) -> Peers {
-    let folder = tempfile::tempdir().unwrap();
-    let peers: Vec<String> = (1..=3).map(|_| format!("http://127.0.0.1:{}", free_port())).collect();
-    let cluster: Vec<String> =
-        peers.iter().enumerate().map(|(at, url)| format!("m{at}={url}")).collect();
-    let cluster = cluster.join(",");
-    let (mut programs, mut endpoints) = (Vec::new(), Vec::new());
-    for (at, peer) in peers.iter().enumerate() {
-        let data = folder.path().join(format!("m{at}"));
-        let who = format!(
-            "--name m{at} --data-dir {} --initial-cluster {cluster} --initial-advertise-peer-urls {peer}",
-            data.display()
-        );
-        succeed(&mut ours(&format!("backup restore {} {who}", file.display())));
-        let url = format!("http://127.0.0.1:{}", free_port());
-        let listen = format!(
-            "store {who} --listen-peer-urls {peer} --listen-client-urls {url} --advertise-client-urls {url}"
-        );
-        programs.push(Program::start(&mut ours(&listen), &folder.path().join(format!("log{at}"))));
-        endpoints.push(url);
+fn three_from(file: &Path) -> Vec<Member> {
+    let mut members = Member::prepare(Kind::Ours, 3, &[]);
+    for member in &members {
+        succeed(ours("backup restore").arg(file).args(&member.identity));
     }
-    wait_until_ready(&programs);
-    Peers { _folder: folder, _programs: programs, endpoints }
+    Member::start_all(&mut members);
+    members
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd 3.4"]
 async fn three_members_made_from_one_file_are_one_cluster() {
     let member = Member::start(Kind::Debians);
-    fill(&mut client(&member).await, 0).await;
+    fill(&mut member.client().await, 0).await;
     let files = tempfile::tempdir().unwrap();
     let saved = files.path().join("saved");
-    let save = format!("--endpoints {} snapshot save {}", member.endpoint(), saved.display());
+    let save = format!("--endpoints {} snapshot save {}", member.url, saved.display());
     succeed(&mut etcdctl(&save));
     let peers = three_from(&saved);
-    let mut clients = Vec::new();
-    for endpoint in &peers.endpoints {
-        clients.push(Client::connect([endpoint], None).await.expect("connect"));
-    }
+    let mut clients = futures::future::join_all(peers.iter().map(Member::client)).await;
     assert_eq!(clients[0].member_list().await.unwrap().members().len(), 3);
     let mut hashes = Vec::new();
     for number in 0..9_usize {
@@ -293,21 +261,15 @@ async fn three_members_made_from_one_file_are_one_cluster() {
     assert!(hashes.windows(2).all(|pair| pair[0] == pair[1]), "{hashes:?}");
 }
 
-/// Files and folders below a folder.
-fn count(dir: &Path) -> usize {
-    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.map(|entry| 1 + count(&entry.path())).sum()
-}
-
 /// Ours is started on the folder that Debian's etcd left, and killed a little later each time.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd 3.4"]
 async fn etcd_is_replaced_by_a_start_on_its_folder_however_often_that_is_cut_off() {
     let debians = Member::start(Kind::Debians);
-    fill(&mut client(&debians).await, 0).await;
-    add_users(&debians.endpoint());
-    let (before, known) = (seen(&mut client(&debians).await).await, users(&debians.endpoint()));
-    let folder = debians.kill();
+    fill(&mut debians.client().await, 0).await;
+    add_users(&debians.url);
+    let (before, known) = (seen(&mut debians.client().await).await, users(&debians.url));
+    let folder = debians.into_dir();
     let data = folder.path().join("data");
     let anywhere = "http://127.0.0.1:0";
     let start = format!(
@@ -317,9 +279,9 @@ async fn etcd_is_replaced_by_a_start_on_its_folder_however_often_that_is_cut_off
     for progress in 1..12 {
         let log = folder.path().join(format!("cut-{progress}"));
         let mut program = Program::start(&mut ours(&start), &log);
-        poll::eventually("something is taken over", Duration::from_secs(60), || {
+        poll::blocking("something is taken over", Duration::from_secs(60), || {
             let done = data.join("member").join("identity").exists();
-            if done || count(&data.join("member.new")) >= progress {
+            if done || files::walk(&data.join("member.new")).len() >= progress {
                 return Ok(());
             }
             if program.runs() { Err(program.output()) } else { panic!("{}", program.output()) }
@@ -327,15 +289,6 @@ async fn etcd_is_replaced_by_a_start_on_its_folder_however_often_that_is_cut_off
         program.kill();
     }
     let member = Member::start_in(Kind::Ours, folder, &[]);
-    assert_eq!(seen(&mut client(&member).await).await, before);
-    assert_eq!(users(&member.endpoint()), known);
-}
-
-fn wait_until_ready(programs: &[Program]) {
-    poll::eventually("the members serve", Duration::from_secs(60), || {
-        let silent = programs.iter().map(Program::output);
-        let silent: Vec<String> =
-            silent.filter(|log| !log.contains("ready to serve client requests")).collect();
-        if silent.is_empty() { Ok(()) } else { Err(silent.join("\n---\n")) }
-    });
+    assert_eq!(seen(&mut member.client().await).await, before);
+    assert_eq!(users(&member.url), known);
 }

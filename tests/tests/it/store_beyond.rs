@@ -1,25 +1,19 @@
 //! Behaviour of etcd 3.6 and 3.7 that Debian's 3.4 lacks, checked against etcd's API contract.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
-use bytes::Bytes;
 use kijabi_faults::client::Client;
+use kijabi_harness::member::{Kind, Member};
+use kijabi_harness::request::{self, create, span};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::auth_client::AuthClient;
 use kijabi_proto::etcdserverpb::downgrade_request::DowngradeAction;
-use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
-use kijabi_tests::etcd::{Kind, Member};
 use tonic::{Code, Status};
 
 /// Keys, of a size that makes a stream of several messages.
 const KEYS: usize = 400;
 const VALUE_BYTES: usize = 8 << 10;
 
-fn text(text: &str) -> Bytes {
-    Bytes::from(text.to_owned())
-}
-
 fn all() -> pb::RangeRequest {
-    pb::RangeRequest { key: text("k"), range_end: text("l"), ..Default::default() }
+    span("k", "l")
 }
 
 /// The messages of a stream, and the one message that they are together.
@@ -43,20 +37,18 @@ async fn stream(
 }
 
 async fn put(client: &Client, key: &str, value: &str) {
-    let put = pb::PutRequest { key: text(key), value: text(value), ..Default::default() };
-    client.kv().put(put).await.unwrap();
+    client.kv().put(request::put(key, value)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_of_a_range_is_the_range() {
     let member = Member::start(Kind::Ours);
-    let client = member.client().await;
+    let client = member.grpc().await;
     let value = "x".repeat(VALUE_BYTES);
     for number in 0..KEYS {
         put(&client, &format!("k{number:04}"), &value).await;
     }
     put(&client, "k0000", "new").await;
-    let plain = pb::RangeRequest::default;
     for (name, request) in [
         ("everything", all()),
         ("a limit", pb::RangeRequest { limit: 123, ..all() }),
@@ -65,8 +57,8 @@ async fn a_stream_of_a_range_is_the_range() {
         ("the count", pb::RangeRequest { count_only: true, ..all() }),
         ("the past", pb::RangeRequest { revision: 200, ..all() }),
         ("from this member", pb::RangeRequest { serializable: true, ..all() }),
-        ("one key", pb::RangeRequest { key: text("k0007"), ..plain() }),
-        ("no key", pb::RangeRequest { key: text("x"), range_end: text("y"), ..plain() }),
+        ("one key", request::get("k0007")),
+        ("no key", span("x", "y")),
     ] {
         let unary = client.kv().range(request.clone()).await.unwrap().into_inner();
         let (messages, merged) = stream(&client, request).await.unwrap();
@@ -84,7 +76,7 @@ async fn a_stream_of_a_range_is_the_range() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_is_refused_as_a_range_is() {
     let member = Member::start(Kind::Ours);
-    let client = member.client().await;
+    let client = member.grpc().await;
     for _ in 0..5 {
         put(&client, "k", "x").await;
     }
@@ -112,21 +104,14 @@ async fn a_stream_is_refused_as_a_range_is() {
     }
 }
 
-/// What a watch that is refused at once answers.
-async fn refusal(client: &Client, request: pb::WatchCreateRequest) -> pb::WatchResponse {
-    let create = RequestUnion::CreateRequest(request);
-    let create = pb::WatchRequest { request_union: Some(create) };
-    client.watch(&[create]).await.unwrap().next().await.unwrap()
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_from_before_the_beginning_is_refused() {
     let member = Member::start(Kind::Ours);
-    let client = member.client().await;
+    let client = member.grpc().await;
     for start_revision in [-1, i64::MIN] {
-        let request =
-            pb::WatchCreateRequest { key: text("a"), start_revision, ..Default::default() };
-        let answer = refusal(&client, request).await;
+        let mut stream =
+            client.watch(&[create(request::watch("a", "", start_revision))]).await.unwrap();
+        let answer = stream.next().await.unwrap();
         assert!(answer.created && answer.canceled && answer.watch_id == -1, "{answer:?}");
         let reason = "etcdserver: mvcc: required revision has been compacted";
         assert_eq!(answer.cancel_reason, reason);
@@ -136,7 +121,7 @@ async fn a_watch_from_before_the_beginning_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn status_and_hashes_say_what_is_new() {
     let member = Member::start(Kind::Ours);
-    let client = member.client().await;
+    let client = member.grpc().await;
     put(&client, "k", "x").await;
     let status = client.maintenance().status(pb::StatusRequest {}).await.unwrap().into_inner();
     let version: Vec<u32> = status.version.split('.').map(|part| part.parse().unwrap()).collect();
@@ -156,7 +141,7 @@ async fn status_and_hashes_say_what_is_new() {
 #[tokio::test(flavor = "multi_thread")]
 async fn members_are_listed_linearizably_and_versions_go_nowhere() {
     let member = Member::start(Kind::Ours);
-    let client = member.client().await;
+    let client = member.grpc().await;
     let list = pb::MemberListRequest { linearizable: true };
     let list = client.cluster().member_list(list).await.unwrap().into_inner();
     assert_eq!((list.members.len(), list.header.unwrap().revision), (1, 0));

@@ -3,7 +3,6 @@
 //! The compaction bugs (17780, 18089, 18667, 19179) are in `store/machine/tests`, which can force
 //! any interleaving. Acknowledgement before fsync (14370) is in `store/disk/src/wal/tests.rs`,
 //! which can simulate power loss.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,10 +11,11 @@ use etcd_client::{Client, EventType, GetOptions, WatchOptions};
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_common::{clock, rng};
 use kijabi_faults::client::WatchStream;
+use kijabi_harness::faults::{Cluster, ClusterProgram};
+use kijabi_harness::member::{Kind, Member};
+use kijabi_harness::poll::eventually;
+use kijabi_harness::request::{self, progress};
 use kijabi_proto::etcdserverpb as pb;
-use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
-use kijabi_tests::etcd::{Kind, Member};
-use kijabi_tests::faults::{Cluster, ClusterProgram};
 
 const LIMIT: Duration = Duration::from_secs(40);
 
@@ -28,17 +28,15 @@ async fn client(cluster: &Cluster, member: usize) -> Client {
 }
 
 /// Tries until it succeeds; for requests that may come while there is no leader.
-async fn until<T, E: std::fmt::Debug>(what: &str, mut ask: impl AsyncFnMut() -> Result<T, E>) -> T {
-    let deadline = clock::now() + LIMIT;
-    loop {
-        let error = match tokio::time::timeout(Duration::from_secs(3), ask()).await {
-            Ok(Ok(answer)) => return answer,
-            Ok(Err(error)) => format!("{error:?}"),
-            Err(_) => "no answer".to_owned(),
-        };
-        assert!(clock::now() < deadline, "{what}: {error}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+async fn until<T, E: std::fmt::Display>(
+    what: &str,
+    mut ask: impl AsyncFnMut() -> Result<T, E>,
+) -> T {
+    eventually(what, async || {
+        let answer = tokio::time::timeout(Duration::from_secs(3), ask()).await;
+        answer.map_err(|_| "no answer".to_owned())?.map_err(|error| error.to_string())
+    })
+    .await
 }
 
 async fn leader(cluster: &Cluster) -> usize {
@@ -46,14 +44,7 @@ async fn leader(cluster: &Cluster) -> usize {
 }
 
 fn create(key: &str, end: &str, start_revision: i64) -> pb::WatchRequest {
-    let (key, range_end) = (key.as_bytes().to_vec().into(), end.as_bytes().to_vec().into());
-    let request = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
-    pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) }
-}
-
-fn progress() -> pb::WatchRequest {
-    let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-    pb::WatchRequest { request_union: Some(request) }
+    request::create(request::watch(key, end, start_revision))
 }
 
 fn revisions(response: &pb::WatchResponse) -> Vec<i64> {
@@ -149,11 +140,11 @@ async fn etcd_14685_a_crash_while_defragmenting_loses_nothing() {
 async fn etcd_15220_17507_progress_never_comes_before_its_events() {
     const WRITES: i64 = 1500;
     let member = Member::start(Kind::Ours);
-    let watcher = member.client().await;
+    let watcher = member.grpc().await;
     // Many watches on one stream, some of which are still catching up.
     let first: Vec<_> = (0..20).map(|at| create("k", "l", 1 + at % 2)).collect();
     let mut stream = watcher.watch(&first).await.unwrap();
-    let mut writer = Client::connect([member.endpoint()], None).await.unwrap();
+    let mut writer = member.client().await;
     let writing = tasks::spawn("writer", async move {
         for number in 0..WRITES {
             writer.put(format!("k{}", number % 7), "x", None).await.unwrap();
@@ -224,7 +215,7 @@ async fn etcd_15271_no_time_travel_after_a_partition_and_a_snapshot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_17247_no_event_comes_twice() {
     let member = Member::start(Kind::Ours);
-    let mut writer = Client::connect([member.endpoint()], None).await.unwrap();
+    let mut writer = member.client().await;
     let stop = Shutdown::new();
     let stopped = stop.clone();
     let writing = tasks::spawn("writer", async move {
@@ -234,7 +225,7 @@ async fn etcd_17247_no_event_comes_twice() {
     });
     for _ in 0..30 {
         // From the first revision: it must catch up with a writer that goes on.
-        let mut stream = member.client().await.watch(&[create("k", "", 1)]).await.unwrap();
+        let mut stream = member.grpc().await.watch(&[create("k", "", 1)]).await.unwrap();
         let mut next = 2;
         let behind = stream.next().await.unwrap().header.unwrap().revision;
         while next < behind + 20 {
@@ -254,14 +245,14 @@ async fn etcd_17529_a_starved_stream_loses_nothing() {
     const WATCHES: usize = 60;
     const WRITES: i64 = 600;
     let member = Member::start(Kind::Ours);
-    let watcher = member.client().await;
+    let watcher = member.grpc().await;
     let mut streams: Vec<WatchStream> = Vec::new();
     for _ in 0..3 {
         let first: Vec<_> = (0..WATCHES / 3).map(|_| create("k", "", 2)).collect();
         streams.push(watcher.watch(&first).await.unwrap());
     }
     // Nobody reads while this is written: 60 times 600 events of 4 KiB do not fit any buffer.
-    let mut writer = Client::connect([member.endpoint()], None).await.unwrap();
+    let mut writer = member.client().await;
     for _ in 0..WRITES {
         writer.put("k", "x".repeat(4096), None).await.unwrap();
     }
@@ -370,7 +361,7 @@ async fn etcd_21378_reads_are_current_while_the_leader_changes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_19179_a_delete_at_the_compacted_revision_is_seen() {
     let member = Member::start(Kind::Ours);
-    let mut client = Client::connect([member.endpoint()], None).await.unwrap();
+    let mut client = member.client().await;
     for round in 0..20 {
         client.put("k", "x", None).await.unwrap();
         let deleted = client.delete("k", None).await.unwrap().header().unwrap().revision();

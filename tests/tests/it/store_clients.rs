@@ -1,17 +1,16 @@
 //! Clients that others wrote, through their own examples: two Python packages and one of npm
 //! (`scripts/clients.sh` fetches them), and the crate `etcd-client`.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
 use std::process::Command;
 
 use etcd_client::{
-    AlarmAction, AlarmOptions, AlarmType, Client, Compare, CompareOp, DeleteOptions, EventType,
-    GetOptions, LockOptions, ProclaimOptions, PutOptions, ResignOptions, Txn, TxnOp, TxnOpResponse,
+    AlarmAction, AlarmOptions, AlarmType, Compare, CompareOp, DeleteOptions, EventType, GetOptions,
+    LockOptions, ProclaimOptions, PutOptions, ResignOptions, Txn, TxnOp, TxnOpResponse,
     WatchOptions,
 };
-use kijabi_tests::etcd::{Kind, Member};
-use kijabi_tests::process::{clients_folder, succeed};
+use kijabi_harness::member::{Kind, Member};
+use kijabi_harness::process::{clients_folder, succeed};
 
 fn examples(interpreter: &str, script: &str, package: &str) {
     let (mut path, mut packages) = ("PYTHONPATH", clients_folder().join(package));
@@ -20,7 +19,7 @@ fn examples(interpreter: &str, script: &str, package: &str) {
     }
     assert!(packages.exists(), "{} is missing: run scripts/clients.sh", packages.display());
     let member = Member::start(Kind::Ours);
-    let endpoint = member.endpoint();
+    let endpoint = member.url.clone();
     let port = endpoint.rsplit(':').next().unwrap();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data").join(script);
     let mut command = Command::new("timeout");
@@ -46,15 +45,11 @@ fn npms_etcd3() {
     examples("node", "etcd3_examples.js", "npm-etcd3-1.1");
 }
 
-async fn connect(member: &Member) -> Client {
-    Client::connect([member.endpoint()], None).await.unwrap()
-}
-
 /// The crate's example `kv`.
 #[tokio::test(flavor = "multi_thread")]
 async fn rusts_etcd_client_kv() {
     let member = Member::start(Kind::Ours);
-    let mut client = connect(&member).await;
+    let mut client = member.client().await;
     client.put("foo", "bar", None).await.unwrap();
     let alice = client.put("alice", "bob", Some(PutOptions::new().with_prev_key())).await.unwrap();
     assert!(alice.prev_key().is_none());
@@ -97,7 +92,7 @@ async fn rusts_etcd_client_kv() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rusts_etcd_client_watch() {
     let member = Member::start(Kind::Ours);
-    let mut client = connect(&member).await;
+    let mut client = member.client().await;
     let mut stream = client.watch("foo", Some(WatchOptions::new().with_prev_key())).await.unwrap();
     assert!(stream.message().await.unwrap().unwrap().created());
     client.put("foo", "bar", None).await.unwrap();
@@ -124,7 +119,7 @@ async fn rusts_etcd_client_watch() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rusts_etcd_client_leases_locks_and_elections() {
     let member = Member::start(Kind::Ours);
-    let mut client = connect(&member).await;
+    let mut client = member.client().await;
     let lease = client.lease_grant(60, None).await.unwrap();
     let left = client.lease_time_to_live(lease.id(), None).await.unwrap();
     assert!(lease.ttl() == 60 && left.granted_ttl() == 60 && left.ttl() > 0);
@@ -161,7 +156,7 @@ async fn rusts_etcd_client_leases_locks_and_elections() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rusts_etcd_client_upkeep() {
     let member = Member::start(Kind::Ours);
-    let mut client = connect(&member).await;
+    let mut client = member.client().await;
     client.put("a", "1", None).await.unwrap();
     let options = Some(AlarmOptions::new());
     let alarms = client.alarm(AlarmAction::Get, AlarmType::None, options).await.unwrap();

@@ -4,10 +4,9 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use kijabi_faults::client::Client;
-use kijabi_proto::etcdserverpb::PutRequest;
-use kijabi_tests::faults::{Cluster, ClusterProgram};
+use kijabi_harness::faults::{Cluster, ClusterProgram};
+use kijabi_harness::request::put;
 
 /// So long a silent leader is waited for (and a part of it for the first one).
 const ELECTION_TIMEOUT: &str = "--election-timeout=20000";
@@ -25,9 +24,7 @@ async fn start() -> (Cluster, usize) {
 
 /// Writes until that succeeds: too early, it is answered that there is no leader.
 async fn write(client: &Client) {
-    let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
-    let put = PutRequest { key, value, ..Default::default() };
-    while client.kv().put(put.clone()).await.is_err() {}
+    while client.kv().put(put("k", "v")).await.is_err() {}
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,7 +12,7 @@ use std::{env, fs};
 
 use kijabi_faults::schedule::Schedule;
 use kijabi_faults::{Load, Report};
-use kijabi_tests::faults::{ClusterProgram, Plan, run, run_schedule};
+use kijabi_harness::faults::{ClusterProgram, Plan, run, run_schedule};
 
 /// How long faults go on.
 const SPAN: Duration = Duration::from_secs(20);

@@ -4,16 +4,15 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use kijabi_common::tasks;
 use kijabi_faults::client::Client;
+use kijabi_harness::member::{Kind, Member};
+use kijabi_harness::request::{self, get, op, put, span};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::auth_client::AuthClient;
 use kijabi_proto::etcdserverpb::kv_client::KvClient;
 use kijabi_proto::etcdserverpb::request_op::Request as Op;
 use kijabi_proto::etcdserverpb::watch_client::WatchClient;
-use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
-use kijabi_tests::etcd::{Kind, Member};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
@@ -31,18 +30,11 @@ fn peak(member: &mut Member) -> u64 {
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
 }
 
-fn put(key: &str, value: Vec<u8>) -> pb::PutRequest {
-    let key = Bytes::from(key.to_owned());
-    pb::PutRequest { key, value: value.into(), ..Default::default() }
-}
-
 /// Another client writes and reads, in time.
 async fn goes_on(client: &Client) {
     let both = async {
-        client.kv().put(put("other", Vec::new())).await.unwrap();
-        let key = Bytes::from_static(b"other");
-        let range = pb::RangeRequest { key, ..Default::default() };
-        assert_eq!(client.kv().range(range).await.unwrap().into_inner().count, 1);
+        client.kv().put(put("other", "")).await.unwrap();
+        assert_eq!(client.kv().range(get("other")).await.unwrap().into_inner().count, 1);
     };
     tokio::time::timeout(PATIENCE, both).await.expect("others are served");
 }
@@ -54,22 +46,18 @@ async fn a_thousand_ranges_over_a_million_keys_are_bounded() {
     const READS: usize = 1_000;
     const TAKEN: usize = 16;
     let mut member = Member::start(Kind::Ours);
-    let client = member.client().await;
+    let client = member.grpc().await;
     for first in (0..KEYS).step_by(125 * 16) {
         let txns = (0..16).map(|txn| {
             let keys = first + txn * 125..first + (txn + 1) * 125;
             let put = |at| Op::RequestPut(put(&format!("k{at:07}"), vec![b'v'; 16]));
-            let success = keys.map(|at| pb::RequestOp { request: Some(put(at)) }).collect();
+            let success = keys.map(|at| op(put(at))).collect();
             let mut kv = client.kv();
             async move { kv.txn(pb::TxnRequest { success, ..Default::default() }).await.unwrap() }
         });
         futures::future::join_all(txns).await;
     }
-    let everything = pb::RangeRequest {
-        key: Bytes::from_static(b"k"),
-        range_end: Bytes::from_static(b"l"),
-        ..Default::default()
-    };
+    let everything = span("k", "l");
     let before = peak(&mut member);
     let reads: Vec<_> = (0..READS)
         .map(|number| {
@@ -88,7 +76,7 @@ async fn a_thousand_ranges_over_a_million_keys_are_bounded() {
             })
         })
         .collect();
-    let other = member.client().await;
+    let other = member.grpc().await;
     goes_on(&other).await;
     for read in reads {
         assert!(read.await.unwrap(), "neither an answer nor a refusal");
@@ -105,13 +93,9 @@ async fn a_hundred_thousand_watches_that_nobody_reads_are_bounded() {
     const WATCHES: usize = 100_000;
     const PUTS: usize = 300;
     let mut member = Member::start(Kind::Ours);
-    let client = member.client().await;
+    let client = member.grpc().await;
     let (sender, receiver) = mpsc::channel(1_000);
-    let create = || {
-        let key = Bytes::from_static(b"k");
-        let request = pb::WatchCreateRequest { key, ..Default::default() };
-        pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) }
-    };
+    let create = || request::create(request::watch("k", "", 0));
     let sending = sender.clone();
     let _sending = tasks::spawn("creates", async move {
         for _ in 0..WATCHES {
@@ -126,7 +110,7 @@ async fn a_hundred_thousand_watches_that_nobody_reads_are_bounded() {
         assert!(unread.message().await.unwrap().unwrap().created);
     }
     // From here on nobody reads it.
-    let other = member.client().await;
+    let other = member.grpc().await;
     let mut read = other.watch(&[create()]).await.unwrap();
     assert!(read.next().await.unwrap().created);
     for _ in 0..PUTS {
@@ -149,7 +133,7 @@ async fn a_hundred_thousand_watches_that_nobody_reads_are_bounded() {
 async fn a_flood_of_wrong_logins_is_answered_or_turned_away() {
     const LOGINS: usize = 10_000;
     let mut member = Member::start_with(Kind::Ours, &["--bcrypt-cost=8"]);
-    let client = member.client().await;
+    let client = member.grpc().await;
     let mut auth = AuthClient::new(client.channel());
     let (name, password) = ("root".to_owned(), "right".to_owned());
     let user = pb::AuthUserAddRequest { name: name.clone(), password, ..Default::default() };

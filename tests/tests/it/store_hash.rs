@@ -2,7 +2,7 @@
 //! corruption checks compare it between members.
 
 use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp};
-use kijabi_tests::etcd::{Kind, Member};
+use kijabi_harness::member::{Kind, Member};
 
 const OPERATIONS: u64 = 400;
 const KEYS: u64 = 12;
@@ -42,7 +42,7 @@ async fn hashes_agree_with_etcd_through_deletes_and_compactions() {
     let (ours, theirs) = (Member::start(Kind::Ours), Member::start(Kind::Debians));
     let mut clients = Vec::new();
     for member in [&ours, &theirs] {
-        clients.push(Client::connect([member.endpoint()], None).await.expect("connect"));
+        clients.push(member.client().await);
     }
     let (mut revision, mut compacted) = (1, -1);
     let mut compactions = 0;
@@ -82,7 +82,7 @@ async fn hashes_agree_with_etcd_through_deletes_and_compactions() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hash_below_the_compaction_or_in_the_future_is_refused() {
     let member = Member::start(Kind::Ours);
-    let mut client = Client::connect([member.endpoint()], None).await.expect("connect");
+    let mut client = member.client().await;
     for _ in 0..5 {
         client.put("k", "v", None).await.expect("put");
     }

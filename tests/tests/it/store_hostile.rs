@@ -2,29 +2,20 @@
 //!
 //! Rows E1 to E10 of the list of hostile inputs; what Debian's etcd can be asked too stands in
 //! `store_differential`.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kijabi_common::clock;
 use kijabi_faults::client::Client;
+use kijabi_harness::member::{Kind, Member};
+use kijabi_harness::raw_client::RawClient;
+use kijabi_harness::request::{self, get, op, put};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::request_op::Request as Op;
-use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
-use kijabi_tests::etcd::{Kind, Member};
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::{Code, Status};
-
-fn range(key: &str) -> pb::RangeRequest {
-    pb::RangeRequest { key: Bytes::from(key.to_owned()), ..Default::default() }
-}
-
-fn put(key: &str, value: Vec<u8>) -> pb::PutRequest {
-    let key = Bytes::from(key.to_owned());
-    pb::PutRequest { key, value: value.into(), ..Default::default() }
-}
 
 fn said(status: &Status) -> (Code, &str) {
     (status.code(), status.message())
@@ -32,63 +23,15 @@ fn said(status: &Status) -> (Code, &str) {
 
 /// The member still answers, at the revision it had.
 async fn goes_on(client: &Client, revision: i64) {
-    let response = client.kv().range(range("a")).await.unwrap().into_inner();
+    let response = client.kv().range(get("a")).await.unwrap().into_inner();
     assert_eq!(response.header.unwrap().revision, revision);
 }
 
 /// Sends bytes as they are in the place of a transaction.
 async fn raw_txn(client: &Client, bytes: Bytes) -> Result<pb::TxnResponse, Status> {
-    let mut client = tonic::client::Grpc::new(client.channel());
-    client.ready().await.unwrap();
-    let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Txn");
-    let codec = raw::Codec;
-    client.unary(tonic::Request::new(bytes), path, codec).await.map(tonic::Response::into_inner)
-}
-
-/// A codec that sends bytes unchanged and reads an answer to a transaction.
-mod raw {
-    use bytes::{BufMut as _, Bytes};
-    use kijabi_proto::etcdserverpb::TxnResponse;
-    use prost::Message as _;
-    use tonic::Status;
-    use tonic::codec::{DecodeBuf, Decoder, EncodeBuf, Encoder};
-
-    #[derive(Default)]
-    pub(super) struct Codec;
-
-    impl tonic::codec::Codec for Codec {
-        type Encode = Bytes;
-        type Decode = TxnResponse;
-        type Encoder = Self;
-        type Decoder = Self;
-
-        fn encoder(&mut self) -> Self {
-            Self
-        }
-
-        fn decoder(&mut self) -> Self {
-            Self
-        }
-    }
-
-    impl Encoder for Codec {
-        type Item = Bytes;
-        type Error = Status;
-
-        fn encode(&mut self, item: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-            buffer.put(item);
-            Ok(())
-        }
-    }
-
-    impl Decoder for Codec {
-        type Item = TxnResponse;
-        type Error = Status;
-
-        fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<TxnResponse>, Status> {
-            TxnResponse::decode(buffer).map(Some).map_err(|e| Status::internal(e.to_string()))
-        }
-    }
+    let response =
+        RawClient::new(client.channel()).call("/etcdserverpb.KV/Txn", &bytes, None).await?;
+    Ok(pb::TxnResponse::decode(response.unwrap()).unwrap())
 }
 
 /// A transaction of `levels` nested ones, written without recursion.
@@ -114,7 +57,7 @@ fn wrap(tag: u32, bytes: &[u8], buffer: &mut BytesMut) {
 #[tokio::test(flavor = "multi_thread")]
 async fn nesting_is_bounded_before_it_is_followed() {
     let member = Member::start(Kind::Ours);
-    let client = member.client().await;
+    let client = member.grpc().await;
     assert!(raw_txn(&client, nested(40)).await.is_ok());
     for levels in [41, 60, 128, 10_000, 100_000] {
         let status = raw_txn(&client, nested(levels)).await.unwrap_err();
@@ -132,10 +75,9 @@ async fn nesting_is_bounded_before_it_is_followed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn many_nested_changes_are_compared_quickly() {
     let member = Member::start(Kind::Ours);
-    let client = member.client().await;
-    let op = |request| pb::RequestOp { request: Some(request) };
+    let client = member.grpc().await;
     let puts = |from: usize| -> Vec<pb::RequestOp> {
-        let put = |at: usize| op(Op::RequestPut(put(&format!("{at:06}"), Vec::new())));
+        let put = |at: usize| op(Op::RequestPut(put(&format!("{at:06}"), "")));
         (from..from + 60).map(put).collect()
     };
     let branch = |from: usize| {
@@ -160,7 +102,7 @@ async fn many_nested_changes_are_compared_quickly() {
 #[tokio::test(flavor = "multi_thread")]
 async fn large_requests_are_refused_at_both_limits() {
     let member = Member::start(Kind::Ours);
-    let client = member.client().await;
+    let client = member.grpc().await;
     let largest = 1_572_864 - put("k", vec![0; 1 << 20]).encoded_len() + (1 << 20);
     client.kv().put(put("k", vec![0; largest])).await.unwrap();
     let status = client.kv().put(put("k", vec![0; largest + 1])).await.unwrap_err();
@@ -176,22 +118,21 @@ async fn large_requests_are_refused_at_both_limits() {
 #[tokio::test(flavor = "multi_thread")]
 async fn values_outside_of_enumerations_are_refused() {
     let member = Member::start(Kind::Ours);
-    let client = member.client().await;
+    let client = member.grpc().await;
     for (sort_order, sort_target) in [(3, 0), (-1, 0), (0, 5), (1, -1), (i32::MAX, i32::MIN)] {
         let request = pb::RangeRequest { sort_order, sort_target, ..range("a") };
         let status = client.kv().range(request.clone()).await.unwrap_err();
         let expected = (Code::InvalidArgument, "etcdserver: invalid sort option");
         assert_eq!(said(&status), expected);
-        let op = pb::RequestOp { request: Some(Op::RequestRange(request)) };
-        let txn = pb::TxnRequest { failure: vec![op], ..Default::default() };
+        let txn =
+            pb::TxnRequest { failure: vec![op(Op::RequestRange(request))], ..Default::default() };
         assert_eq!(said(&client.kv().txn(txn).await.unwrap_err()), expected);
     }
     goes_on(&client, 1).await;
 }
 
-fn create(key: String) -> pb::WatchRequest {
-    let request = pb::WatchCreateRequest { key: key.into(), ..Default::default() };
-    pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) }
+fn create(key: &str) -> pb::WatchRequest {
+    request::create(request::watch(key, "", 0))
 }
 
 /// E10: very many watches on one stream, of which each still gets its own.
@@ -199,16 +140,16 @@ fn create(key: String) -> pb::WatchRequest {
 async fn a_stream_bears_very_many_watches() {
     const WATCHES: i64 = 20_000;
     let member = Member::start(Kind::Ours);
-    let client = member.client().await;
-    let mut stream = client.watch(&[create("k0".into())]).await.unwrap();
+    let client = member.grpc().await;
+    let mut stream = client.watch(&[create("k0")]).await.unwrap();
     assert!(stream.next().await.unwrap().created);
     for at in 1..WATCHES {
-        stream.send(create(format!("k{at}"))).await;
+        stream.send(create(&format!("k{at}"))).await;
         let response = stream.next().await.unwrap();
         assert_eq!((response.watch_id, response.created), (at, true));
     }
     for at in [0, 7, WATCHES - 1] {
-        client.kv().put(put(&format!("k{at}"), Vec::new())).await.unwrap();
+        client.kv().put(put(&format!("k{at}"), "")).await.unwrap();
         assert_eq!(stream.next().await.unwrap().watch_id, at);
     }
 }
@@ -217,15 +158,9 @@ async fn a_stream_bears_very_many_watches() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_never_reads_holds_nobody_up() {
     let member = Member::start(Kind::Ours);
-    let (lazy, client) = (member.client().await, member.client().await);
-    let everything = pb::WatchCreateRequest {
-        key: Bytes::from_static(b"\0"),
-        range_end: Bytes::from_static(b"\0"),
-        prev_kv: true,
-        ..Default::default()
-    };
-    let everything =
-        pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(everything)) };
+    let (lazy, client) = (member.grpc().await, member.grpc().await);
+    let everything = request::watch("\0", "\0", 0);
+    let everything = request::create(pb::WatchCreateRequest { prev_kv: true, ..everything });
     let mut unread = lazy.watch(std::slice::from_ref(&everything)).await.unwrap();
     let mut read = client.watch(&[everything]).await.unwrap();
     for stream in [&mut unread, &mut read] {
@@ -254,7 +189,7 @@ async fn a_client_that_never_reads_holds_nobody_up() {
 async fn many_leases_are_granted_listed_and_revoked() {
     const LEASES: i64 = 2_000;
     let member = Member::start(Kind::Ours);
-    let client = member.client().await;
+    let client = member.grpc().await;
     let grants = (1..=LEASES).map(|id| {
         let mut lease = client.lease();
         async move { lease.lease_grant(pb::LeaseGrantRequest { ttl: 60, id }).await.unwrap() }
@@ -274,11 +209,11 @@ async fn many_leases_are_granted_listed_and_revoked() {
 async fn a_lease_lives_exactly_as_long_as_it_is_kept_alive() {
     const TTL: Duration = Duration::from_secs(2);
     let member = Member::start(Kind::Ours);
-    let client = member.client().await;
+    let client = member.grpc().await;
     client.lease().lease_grant(pb::LeaseGrantRequest { ttl: 2, id: 5 }).await.unwrap();
-    let leased = pb::PutRequest { lease: 5, ..put("a", Vec::new()) };
+    let leased = pb::PutRequest { lease: 5, ..put("a", "") };
     client.kv().put(leased).await.unwrap();
-    let mut stream = client.watch(&[create("a".into())]).await.unwrap();
+    let mut stream = client.watch(&[create("a")]).await.unwrap();
     assert!(stream.next().await.unwrap().created);
     let begun = clock::now();
     let mut kept = clock::now();
@@ -296,7 +231,7 @@ async fn a_lease_lives_exactly_as_long_as_it_is_kept_alive() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_streamed_range_adds_up_to_the_plain_one() {
     let member = Member::start(Kind::Ours);
-    let client = member.client().await;
+    let client = member.grpc().await;
     for at in 0..60 {
         client.kv().put(put(&format!("k{at:02}"), vec![b'v'; 100])).await.unwrap();
     }
@@ -309,8 +244,8 @@ async fn a_streamed_range_adds_up_to_the_plain_one() {
         pb::RangeRequest { count_only: true, ..all.clone() },
         pb::RangeRequest { sort_order: 2, limit: 7, ..all.clone() },
         pb::RangeRequest { min_mod_revision: 20, ..all.clone() },
-        range("k07"),
-        range("nothing"),
+        get("k07"),
+        get("nothing"),
     ];
     for request in requests {
         let plain = client.kv().range(request.clone()).await.unwrap().into_inner();

@@ -2,47 +2,18 @@
 //! skip.
 
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use etcd_client::{Client, EventType, GetOptions, WatchOptions};
 use kijabi_common::{rng, tasks};
-use kijabi_tests::poll;
-use kijabi_tests::process::{Program, kijabi};
+use kijabi_harness::member::{Kind, Member};
+use kijabi_harness::poll::TIMEOUT;
 use tokio::task::JoinHandle;
 
 const ROUNDS: usize = 50;
 const WRITERS: usize = 8;
 /// Each writer goes round its own keys.
 const KEYS_PER_WRITER: u64 = 16;
-const START_LIMIT: Duration = Duration::from_secs(60);
-
-/// A member on `folder`, with a log of its own for this round so that its readiness is its own.
-fn start(folder: &Path, round: usize) -> (Program, String) {
-    let log = folder.join(format!("log-{round}"));
-    let mut command = Command::new(kijabi());
-    command
-        .args(["store", "--listen-client-urls=http://127.0.0.1:0"])
-        .arg("--advertise-client-urls=http://127.0.0.1:0")
-        .args(["--listen-peer-urls=http://127.0.0.1:0", "--data-dir"])
-        .arg(folder.join("data"))
-        // Snapshots are taken and the log is purged while the member is being killed.
-        .args(["--snapshot-count=150", "--snapshot-catchup-entries=20"]);
-    let mut program = Program::start(&mut command, &log);
-    let endpoint = poll::eventually("the member serves", START_LIMIT, || {
-        let output = program.output();
-        if output.contains("ready to serve client requests") {
-            let (_, rest) = output
-                .split_once("strongly discouraged!\",\"address\":\"")
-                .ok_or(output.clone())?;
-            return Ok(format!("http://{}", rest.split('"').next().unwrap_or_default()));
-        }
-        assert!(program.runs(), "round {round}: the member ended: {output}");
-        Err(output)
-    });
-    (program, endpoint)
-}
 
 /// What one writer knows of a key.
 #[derive(Clone, Debug, PartialEq)]
@@ -103,7 +74,7 @@ async fn history(
     let options = WatchOptions::new().with_prefix().with_start_revision(from);
     let mut stream = client.watch("w", Some(options)).await.expect("watch");
     while events.keys().next_back().is_none_or(|last| *last < upto) {
-        let next = tokio::time::timeout(START_LIMIT, stream.message());
+        let next = tokio::time::timeout(TIMEOUT, stream.message());
         let response = next.await.expect("an event in time").expect("no error").expect("no end");
         for event in response.events() {
             let kv = event.kv().expect("an event has a key");
@@ -139,25 +110,26 @@ async fn check_state(client: &mut Client, known: &BTreeMap<String, Write>, round
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fifty_kills_lose_nothing_acknowledged() {
-    let folder = tempfile::tempdir().expect("make a folder");
     // The last write of each key that took effect, and the last revision anybody knows of.
     let mut known: BTreeMap<String, Write> = BTreeMap::new();
     let mut last_revision = 1;
     let mut acknowledged = 0;
-    let (mut program, mut endpoint) = start(folder.path(), 0);
+    // Snapshots are taken and the log is purged while the member is being killed.
+    let flags = ["--snapshot-count=150", "--snapshot-catchup-entries=20"];
+    let mut member = Member::start_with(Kind::Ours, &flags);
     for round in 1..=ROUNDS {
         let writers: Vec<JoinHandle<Writes>> = (0..WRITERS)
-            .map(|writer| tasks::spawn("writer", write(endpoint.clone(), round, writer)))
+            .map(|writer| tasks::spawn("writer", write(member.url.clone(), round, writer)))
             .collect();
         tokio::time::sleep(Duration::from_millis(30 + rng::below(150))).await;
-        program.kill();
+        member.kill();
         let mut writes = Writes::new();
         for writer in writers {
             writes.extend(writer.await.expect("a writer ends"));
         }
 
-        (program, endpoint) = start(folder.path(), round);
-        let mut client = Client::connect([&endpoint], None).await.expect("connect");
+        member.restart();
+        let mut client = member.client().await;
         let now = client.get("x", None).await.expect("read");
         let now = now.header().map(revision_of).expect("a header");
         let events = history(&mut client, last_revision + 1, now).await;

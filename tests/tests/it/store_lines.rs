@@ -1,23 +1,23 @@
 //! The log lines that scripts wait for are printed with etcd's wording and fields.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use kijabi_test_ports::free_port;
-use kijabi_tests::etcd::{Kind, Member};
-use kijabi_tests::poll;
-use kijabi_tests::process::{self, Program, succeed};
+use kijabi_harness::authority::{Authority, Defect};
+use kijabi_harness::member::{Kind, Member};
+use kijabi_harness::ports::free_port;
+use kijabi_harness::process::{self, Program, succeed};
+use kijabi_harness::{clients, poll};
 use serde_json::Value;
 
-use crate::store_process::{Pki, store};
+use crate::store_process::store;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// Waits for a line with this text (or this error) and these fields.
 fn wait_for(program: &Program, text: &str, fields: &[&str]) {
-    poll::eventually(&format!("the log says \"{text}\""), LIMIT, || {
+    poll::blocking(&format!("the log says \"{text}\""), LIMIT, || {
         let output = program.output();
         let lines = output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         let mut said = lines.filter(|line| {
@@ -73,17 +73,14 @@ fn a_member_says_what_it_does_in_etcds_words() {
             "--quota-backend-bytes=100000",
         ],
     );
-    let (endpoint, folder) = (member.endpoint(), member.folder().to_owned());
-    let etcdctl = |args: &[&str]| {
-        let mut command = Command::new("etcdctl");
-        process::run(command.env("ETCDCTL_API", "3").args(["--endpoints", &endpoint]).args(args))
-    };
+    let endpoint = member.url.clone();
+    let etcdctl = |args: &[&str]| process::run(clients::etcdctl(&endpoint).args(args));
     for number in 0..20 {
         assert!(etcdctl(&["put", "k", &number.to_string()]).status.success());
     }
     assert!(etcdctl(&["compact", "10"]).status.success());
     assert!(etcdctl(&["defrag"]).status.success());
-    let copy = folder.join("copy.db").display().to_string();
+    let copy = member.dir.path().join("copy.db").display().to_string();
     assert!(etcdctl(&["snapshot", "save", &copy]).status.success());
     let full = "x".repeat(90_000);
     assert!(
@@ -111,16 +108,16 @@ fn a_member_says_what_it_does_in_etcds_words() {
 fn a_costly_request_is_logged_with_its_client_and_without_values() {
     let flags = ["--warning-unary-request-duration=1ns", "--bcrypt-cost=4"];
     let mut member = Member::start_with(Kind::Ours, &flags);
-    let endpoint = member.endpoint();
+    let endpoint = member.url.clone();
     for call in [
         "user add root:pw",
         "auth enable",
         "--user=root:pw put /a/1 hidden",
         "--user=root:pw get --prefix /a/",
     ] {
-        succeed(Command::new("etcdctl").args(["--endpoints", &endpoint]).args(call.split(' ')));
+        succeed(clients::etcdctl(&endpoint).args(call.split(' ')));
     }
-    let line: Value = poll::eventually("the range is logged", LIMIT, || {
+    let line: Value = poll::blocking("the range is logged", LIMIT, || {
         let output = member.program().output();
         let line = output.lines().find(|line| line.contains("KV/Range"));
         line.and_then(|line| serde_json::from_str(line).ok()).ok_or(output)
@@ -136,19 +133,25 @@ fn a_costly_request_is_logged_with_its_client_and_without_values() {
     assert!(metrics.lines().any(|line| line == puts), "{metrics}");
 }
 
-/// A member that is to be started: its certificate, its address, a flag.
+/// A member that is to be started: its certificate's common name, its address, a flag.
 type Secure = (&'static str, &'static str, &'static str);
 
 /// Starts members that trust each other's authority, in the network of the process `network` if that
 /// is not this one's.
-fn start_secure(dir: &Path, pki: &Pki, members: &[Secure], network: Option<u32>) -> Vec<Program> {
+fn start_secure(
+    dir: &Path,
+    ca: &Authority,
+    members: &[Secure],
+    network: Option<u32>,
+) -> Vec<Program> {
     let urls: Vec<String> = members
         .iter()
         .map(|(_, address, _)| format!("https://{address}:{}", free_port()))
         .collect();
     let named = urls.iter().enumerate().map(|(number, url)| format!("m{number}={url}"));
     let cluster = named.collect::<Vec<_>>().join(",");
-    let start = |(number, (certificate, address, flag)): (usize, &Secure)| {
+    let start = |(number, (name, address, flag)): (usize, &Secure)| {
+        let pair = ca.issue(name, number as u64 + 1, &[address], Defect::None);
         let client = format!("http://{address}:{}", free_port());
         let args = [
             format!("--name=m{number}"),
@@ -158,9 +161,9 @@ fn start_secure(dir: &Path, pki: &Pki, members: &[Secure], network: Option<u32>)
             format!("--listen-peer-urls={}", urls[number]),
             format!("--initial-advertise-peer-urls={}", urls[number]),
             format!("--initial-cluster={cluster}"),
-            format!("--peer-cert-file={}", pki.file(&format!("{certificate}.crt"))),
-            format!("--peer-key-file={}", pki.file(&format!("{certificate}.key"))),
-            format!("--peer-trusted-ca-file={}", pki.file("ca.crt")),
+            format!("--peer-cert-file={}", pair.cert.display()),
+            format!("--peer-key-file={}", pair.key.display()),
+            format!("--peer-trusted-ca-file={}", ca.file().display()),
             "--peer-client-cert-auth".to_owned(),
             (*flag).to_owned(),
         ];
@@ -185,12 +188,10 @@ fn start_secure(dir: &Path, pki: &Pki, members: &[Secure], network: Option<u32>)
 fn members_say_whom_they_refuse_and_who_refuses_them() {
     const HERE: &str = "127.0.0.1";
     let dir = tempfile::tempdir().unwrap();
-    let pki = Pki::new(dir.path());
-    pki.issue_for("right", HERE);
-    pki.issue_for("wrong", HERE);
+    let ca = Authority::new(dir.path(), "ca");
     let (right, wrong) = ("--peer-cert-allowed-cn=right", "--peer-cert-allowed-cn=wrong");
     let members = [("right", HERE, right), ("right", HERE, right), ("wrong", HERE, wrong)];
-    let programs = start_secure(dir.path(), &pki, &members, None);
+    let programs = start_secure(dir.path(), &ca, &members, None);
     for program in &programs[..2] {
         wait_for(program, "ready to serve client requests", &[]);
         wait_for(program, "peer became active", &["peer-id"]);
@@ -210,7 +211,7 @@ fn members_say_whom_they_refuse_and_who_refuses_them() {
 #[ignore = "needs root"]
 fn members_come_from_the_addresses_that_they_advertise() {
     let dir = tempfile::tempdir().unwrap();
-    let pki = Pki::new(dir.path());
+    let ca = Authority::new(dir.path(), "ca");
     let members =
         |flag| [("a", "10.9.0.1", flag), ("b", "10.9.0.2", flag), ("c", "10.9.0.3", flag)];
     let addresses = "for last in 1 2 3; do ip address add 10.9.0.$last/32 dev lo; done";
@@ -219,17 +220,11 @@ fn members_come_from_the_addresses_that_they_advertise() {
     let mut unshare = Command::new("unshare");
     let network =
         Program::start(unshare.args(["--net", "sh", "-ec", &network]), &dir.path().join("network"));
-    poll::eventually("the network is there", LIMIT, || {
-        let output = network.output();
-        if output.contains("complete") { Ok(()) } else { Err(output) }
-    });
-    for (name, address, _) in members("") {
-        pki.issue_for(name, address);
-    }
+    network.wait_for("complete");
     let start = |gate: &'static str| {
         let folder = dir.path().join(gate);
         std::fs::create_dir(&folder).unwrap();
-        start_secure(&folder, &pki, &members(gate), Some(network.pid()))
+        start_secure(&folder, &ca, &members(gate), Some(network.pid()))
     };
     let refused = start("--feature-gates=SetMemberLocalAddr=false");
     let fields = &["remote-addr", "ip-addresses", "dns-names"];

@@ -1,40 +1,27 @@
 //! The store as a process: its flags, environment, configuration file, exit codes, log and TLS, as
 //! scripts around etcd and kubeadm use them.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::net::UnixDatagram;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use kijabi_test_ports::free_port;
-use kijabi_tests::poll;
-use kijabi_tests::process::{self, Program, kijabi, succeed};
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-};
+use kijabi_harness::authority::{Authority, CertFiles, Defect};
+use kijabi_harness::member::{Kind, READY};
+use kijabi_harness::ports::{free_port, free_url};
+use kijabi_harness::process::{self, Program, succeed};
+use kijabi_harness::{clients, poll};
 use serde_json::Value;
 
 const START_LIMIT: Duration = Duration::from_secs(60);
 
 /// `kijabi store` with these arguments and no `ETCD_*` of whoever runs the tests.
 pub(crate) fn store(args: &[&str]) -> Command {
-    let mut command = Command::new(kijabi());
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("ETCD_")) {
-        command.env_remove(name);
-    }
-    command.arg("store").args(args);
+    let mut command = Kind::Ours.command();
+    command.args(args);
     command
-}
-
-fn wait_until_ready(program: &Program) {
-    poll::eventually("the member serves", START_LIMIT, || {
-        let output = program.output();
-        let ready = output.contains("ready to serve client requests");
-        if ready { Ok(()) } else { Err(output) }
-    });
 }
 
 fn errors(output: &Output) -> String {
@@ -47,11 +34,11 @@ fn wrong_settings_are_one_line_and_exit_code_2() {
     let dir = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let taken = format!("http://{}", taken.local_addr().unwrap());
-    let (data, free) = (dir.path().join("data"), format!("http://127.0.0.1:{}", free_port()));
+    let (data, free) = (dir.path().join("data"), free_url());
     let data = format!("--data-dir={}", data.display());
     let client = format!("--listen-client-urls={free}");
     let advertised = format!("--advertise-client-urls={free}");
-    let peer = format!("http://127.0.0.1:{}", free_port());
+    let peer = free_url();
     let base = [
         data.as_str(),
         "--name=a",
@@ -100,51 +87,16 @@ fn wrong_settings_are_one_line_and_exit_code_2() {
     assert!(succeed(&mut store(&["-h"])).contains("--listen-client-urls"));
 }
 
-/// Certificates in a folder.
-pub(crate) struct Pki {
-    folder: PathBuf,
-    issuer: Issuer<'static, KeyPair>,
-}
-
-impl Pki {
-    pub(crate) fn new(folder: &Path) -> Self {
-        let mut params = CertificateParams::new(Vec::new()).unwrap();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().unwrap();
-        fs::write(folder.join("ca.crt"), params.self_signed(&key).unwrap().pem()).unwrap();
-        Self { folder: folder.to_owned(), issuer: Issuer::new(params, key) }
-    }
-
-    fn issue(&self, name: &str) {
-        self.issue_for(name, "127.0.0.1");
-    }
-
-    /// Issues a certificate with a common name, for one address.
-    pub(crate) fn issue_for(&self, name: &str, address: &str) {
-        let mut params = CertificateParams::new(vec![address.to_owned()]).unwrap();
-        params.distinguished_name.push(DnType::CommonName, name);
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let key = KeyPair::generate().unwrap();
-        let cert = params.signed_by(&key, &self.issuer).unwrap();
-        fs::write(self.folder.join(format!("{name}.crt")), cert.pem()).unwrap();
-        fs::write(self.folder.join(format!("{name}.key")), key.serialize_pem()).unwrap();
-    }
-
-    pub(crate) fn file(&self, name: &str) -> String {
-        self.folder.join(name).display().to_string()
-    }
-}
-
 /// The flags that kubeadm starts etcd with; then etcdctl with TLS, the probes, and the log.
 #[test]
 #[ignore = "needs etcd"]
 fn kubeadm_and_etcdctl_find_what_they_expect() {
     let dir = tempfile::tempdir().unwrap();
-    let pki = Pki::new(dir.path());
-    for name in ["server", "peer", "client"] {
-        pki.issue(name);
-    }
+    let ca = Authority::new(dir.path(), "ca");
+    let issue = |name, serial| ca.issue(name, serial, &["127.0.0.1"], Defect::None);
+    let for_clients = issue("server", 1);
+    let for_peers = issue("peer", 2);
+    let of_client = issue("client", 3);
     let (client, peer, metrics) = (free_port(), free_port(), free_port());
     let (client, peer) =
         (format!("https://127.0.0.1:{client}"), format!("https://127.0.0.1:{peer}"));
@@ -159,13 +111,13 @@ fn kubeadm_and_etcdctl_find_what_they_expect() {
         format!("--listen-peer-urls={peer}"),
         format!("--initial-advertise-peer-urls={peer}"),
         format!("--data-dir={}", dir.path().join("data").display()),
-        format!("--cert-file={}", pki.file("server.crt")),
-        format!("--key-file={}", pki.file("server.key")),
-        format!("--trusted-ca-file={}", pki.file("ca.crt")),
+        format!("--cert-file={}", for_clients.cert.display()),
+        format!("--key-file={}", for_clients.key.display()),
+        format!("--trusted-ca-file={}", ca.file().display()),
         "--client-cert-auth=true".into(),
-        format!("--peer-cert-file={}", pki.file("peer.crt")),
-        format!("--peer-key-file={}", pki.file("peer.key")),
-        format!("--peer-trusted-ca-file={}", pki.file("ca.crt")),
+        format!("--peer-cert-file={}", for_peers.cert.display()),
+        format!("--peer-key-file={}", for_peers.key.display()),
+        format!("--peer-trusted-ca-file={}", ca.file().display()),
         "--peer-client-cert-auth=true".into(),
         "--snapshot-count=10000".into(),
         format!("--listen-metrics-urls=http://127.0.0.1:{metrics}"),
@@ -175,23 +127,21 @@ fn kubeadm_and_etcdctl_find_what_they_expect() {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let mut command = store(&args);
     let program = Program::start(command.env("NOTIFY_SOCKET", &notify), &dir.path().join("log"));
-    wait_until_ready(&program);
+    program.wait_for(READY);
     let mut told = [0; 16];
     let length = systemd.recv(&mut told).unwrap();
     assert_eq!(&told[..length], b"READY=1");
 
-    let etcdctl = |pair: Option<&str>, args: &[&str]| {
-        let mut command = Command::new("etcdctl");
-        command.env("ETCDCTL_API", "3").args(["--endpoints", &client, "--dial-timeout=5s"]);
-        command.args(["--cacert", &pki.file("ca.crt")]);
-        if let Some(name) = pair {
-            let (cert, key) = (format!("{name}.crt"), format!("{name}.key"));
-            command.args(["--cert", &pki.file(&cert), "--key", &pki.file(&key)]);
+    let etcdctl = |pair: Option<&CertFiles>, args: &[&str]| {
+        let mut command = clients::etcdctl(&client);
+        command.args(["--dial-timeout=5s", "--cacert"]).arg(ca.file());
+        if let Some(pair) = pair {
+            command.arg("--cert").arg(&pair.cert).arg("--key").arg(&pair.key);
         }
         process::run(command.args(args))
     };
-    assert!(etcdctl(Some("client"), &["put", "k", "v"]).status.success());
-    let got = etcdctl(Some("client"), &["get", "k", "--print-value-only"]);
+    assert!(etcdctl(Some(&of_client), &["put", "k", "v"]).status.success());
+    let got = etcdctl(Some(&of_client), &["get", "k", "--print-value-only"]);
     assert_eq!(String::from_utf8_lossy(&got.stdout), "v\n", "{}", errors(&got));
     assert!(!etcdctl(None, &["get", "k"]).status.success(), "without a certificate");
     for path in ["/livez", "/readyz"] {
@@ -231,15 +181,9 @@ fn a_configuration_file_is_enough() {
     command.env("ETCD_CONFIG_FILE", &file).env("ETCD_NAME", "ignored");
     let mut program = Program::start(&mut command, &dir.path().join("out"));
     let read = |path: &PathBuf| fs::read_to_string(path).unwrap_or_default();
-    poll::eventually("the member serves", START_LIMIT, || {
-        let log = read(&logs[0]);
-        if log.contains("ready to serve client requests") { Ok(()) } else { Err(log) }
-    });
-    let output = Command::new("etcdctl")
-        .env("ETCDCTL_API", "3")
-        .args(["--endpoints", &format!("127.0.0.1:{client}"), "member", "list"])
-        .output()
-        .unwrap();
+    poll::text(READY, || read(&logs[0]));
+    let output =
+        process::run(clients::etcdctl(&format!("127.0.0.1:{client}")).args(["member", "list"]));
     assert!(String::from_utf8_lossy(&output.stdout).contains("from-file"), "{}", errors(&output));
     program.signal("TERM");
     assert_eq!(program.wait(START_LIMIT), Some(0));
@@ -253,8 +197,8 @@ fn a_configuration_file_is_enough() {
 #[ignore = "needs etcd"]
 fn the_environment_is_enough() {
     let dir = tempfile::tempdir().unwrap();
-    let client = format!("http://127.0.0.1:{}", free_port());
-    let peer = format!("http://127.0.0.1:{}", free_port());
+    let client = free_url();
+    let peer = free_url();
     let mut command = store(&[]);
     command
         .env("ETCD_NAME", "from-environment")
@@ -267,12 +211,8 @@ fn the_environment_is_enough() {
         .env("ETCD_MAX_TXN_OPS", "2")
         .env("ETCD_NOT_A_FLAG", "x");
     let mut program = Program::start(&mut command, &dir.path().join("log"));
-    wait_until_ready(&program);
-    let etcdctl = |args: &[&str]| {
-        let mut command = Command::new("etcdctl");
-        process::run(command.env("ETCDCTL_API", "3").args(["--endpoints", &client]).args(args))
-    };
-    let list = etcdctl(&["member", "list"]);
+    program.wait_for(READY);
+    let list = process::run(clients::etcdctl(&client).args(["member", "list"]));
     let list = String::from_utf8_lossy(&list.stdout).into_owned();
     assert!(list.contains(&format!("started, from-environment, {peer}, {client}")), "{list}");
     let body = r#"{"success":[{"request_put":{"key":"YQ=="}},{"request_put":{"key":"Yg=="}},

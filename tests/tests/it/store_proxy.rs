@@ -1,5 +1,4 @@
 //! `etcd gateway` and `etcd grpc-proxy` as processes, with stock clients.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -7,12 +6,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions, GetOptions, PutOptions, WatchOptions, WatchStream};
+use kijabi_harness::faults::{Cluster, ClusterProgram};
+use kijabi_harness::member::{Kind, Member};
+use kijabi_harness::ports::free_port;
+use kijabi_harness::process::{Program, kijabi, run, succeed};
+use kijabi_harness::request::{self, cancel, progress};
+use kijabi_harness::{clients, poll};
 use kijabi_proto::etcdserverpb as pb;
-use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
-use kijabi_tests::etcd::{Kind, Member};
-use kijabi_tests::faults::{Cluster, ClusterProgram};
-use kijabi_tests::poll;
-use kijabi_tests::process::{Program, kijabi, run, succeed};
 use tempfile::TempDir;
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -41,7 +41,7 @@ impl Proxy {
             command.arg("--data-dir").arg(folder.path().join("data"));
         }
         let program = Program::start(command.args(flags), &folder.path().join("log"));
-        let address = poll::eventually("the proxy listens", LIMIT, || {
+        let address = poll::blocking("the proxy listens", LIMIT, || {
             let output = program.output();
             let started = ["started gRPC proxy", "ready to proxy client requests"];
             let line = output.lines().find(|line| started.iter().any(|text| line.contains(text)));
@@ -61,6 +61,10 @@ impl Proxy {
         Client::connect([&self.address], None).await.unwrap()
     }
 
+    pub(crate) async fn grpc(&self) -> kijabi_faults::client::Client {
+        clients::grpc(&format!("http://{}", self.address)).await
+    }
+
     /// A page of plain HTTP: its status and its body.
     fn page(&self, path: &str) -> (String, String) {
         let url = format!("http://{}{path}", self.address);
@@ -72,7 +76,7 @@ impl Proxy {
     /// Waits until a metric of the proxy has a value.
     fn shows(&self, metric: &str, value: u64) {
         let line = format!("etcd_grpc_proxy_{metric} {value}");
-        poll::eventually(&line, LIMIT, || {
+        poll::blocking(&line, LIMIT, || {
             let (_, page) = self.page("/proxy/metrics");
             if page.lines().any(|found| found == line) { Ok(()) } else { Err(page) }
         });
@@ -81,9 +85,7 @@ impl Proxy {
 
 /// An etcdctl.
 fn etcdctl(endpoint: &str, arguments: &[&str]) -> String {
-    let mut command = Command::new("etcdctl");
-    command.env("ETCDCTL_API", "3").args(["--endpoints", endpoint]).args(arguments);
-    succeed(&mut command)
+    succeed(clients::etcdctl(endpoint).args(arguments))
 }
 
 /// A watch from now on. The client's call returns before a member has created it.
@@ -149,10 +151,7 @@ async fn the_gateway_leads_to_a_member_that_is_there() {
     }
     assert!(gateway.program.output().contains("deactivated endpoint"));
     cluster.launch(0);
-    poll::eventually("the member is back", LIMIT, || {
-        let output = gateway.program.output();
-        if output.contains("\"activated\"") { Ok(()) } else { Err(output) }
-    });
+    gateway.program.wait_for("\"activated\"");
     // What does not fit any buffer.
     let value = "x".repeat(1_000_000);
     let mut client = gateway.client().await;
@@ -168,8 +167,8 @@ async fn the_gateway_leads_to_a_member_that_is_there() {
 #[tokio::test(flavor = "multi_thread")]
 async fn watchers_share_a_watch_and_each_gets_everything_once() {
     let member = Member::start(Kind::Ours);
-    let proxy = Proxy::start("grpc-proxy", &member.endpoint(), &[]);
-    let mut direct = Client::connect([member.endpoint()], None).await.unwrap();
+    let proxy = Proxy::start("grpc-proxy", &member.url, &[]);
+    let mut direct = member.client().await;
     for value in ["1", "2", "3"] {
         direct.put("a", value, None).await.unwrap();
     }
@@ -202,9 +201,8 @@ async fn watchers_share_a_watch_and_each_gets_everything_once() {
     assert!(told.canceled() && told.compact_revision() == 6, "{told:?}");
 }
 
-fn create(watch_id: i64, key: &'static str) -> pb::WatchRequest {
-    let request = pb::WatchCreateRequest { watch_id, key: key.into(), ..Default::default() };
-    pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) }
+fn create(watch_id: i64, key: &str) -> pb::WatchRequest {
+    request::create(pb::WatchCreateRequest { watch_id, ..request::watch(key, "", 0) })
 }
 
 /// One stream with several watches: ids, progress, cancelling.
@@ -212,10 +210,8 @@ fn create(watch_id: i64, key: &'static str) -> pb::WatchRequest {
 #[ignore = "needs etcd 3.4"]
 async fn a_watch_stream_is_as_a_members() {
     let member = Member::start(Kind::Ours);
-    let proxy = Proxy::start("grpc-proxy", &member.endpoint(), &[]);
-    let endpoint = tonic::transport::Channel::from_shared(format!("http://{}", proxy.address));
-    let channel = endpoint.unwrap().connect().await.unwrap();
-    let client = kijabi_faults::client::Client::new(channel);
+    let proxy = Proxy::start("grpc-proxy", &member.url, &[]);
+    let client = proxy.grpc().await;
     let mut stream = client.watch(&[create(0, "a"), create(7, "b"), create(7, "c")]).await.unwrap();
     let mut told = Vec::new();
     for _ in 0..3 {
@@ -229,12 +225,10 @@ async fn a_watch_stream_is_as_a_members() {
     assert_eq!(told, expected);
     etcdctl(&proxy.address, &["put", "b", "1"]);
     assert_eq!(stream.next().await.unwrap().watch_id, 7);
-    let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-    stream.send(pb::WatchRequest { request_union: Some(progress) }).await;
+    stream.send(progress()).await;
     let response = stream.next().await.unwrap();
     assert_eq!((response.watch_id, response.header.unwrap().revision), (-1, 2));
-    let cancel = RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 7 });
-    stream.send(pb::WatchRequest { request_union: Some(cancel) }).await;
+    stream.send(cancel(7)).await;
     let response = stream.next().await.unwrap();
     assert!(response.canceled && response.watch_id == 7);
 }
@@ -252,10 +246,8 @@ async fn a_watch_and_a_lease_outlive_a_member() {
         cluster.kill(killed);
         let value = killed.to_string();
         // A write under way may be lost with its member; who wrote it knows, and tries again.
-        poll::eventually("a put after a kill", LIMIT, || {
-            let mut command = Command::new("etcdctl");
-            command.env("ETCDCTL_API", "3").args(["--endpoints", &proxy.address]);
-            let output = run(command.args(["put", "a", &value]));
+        poll::blocking("a put after a kill", LIMIT, || {
+            let output = run(clients::etcdctl(&proxy.address).args(["put", "a", &value]));
             if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
         });
         loop {
@@ -275,7 +267,7 @@ async fn a_watch_and_a_lease_outlive_a_member() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_are_kept_until_they_are_old() {
     let member = Member::start(Kind::Ours);
-    let proxy = Proxy::start("grpc-proxy", &member.endpoint(), &[]);
+    let proxy = Proxy::start("grpc-proxy", &member.url, &[]);
     let mut client = proxy.client().await;
     client.put("a", "1", None).await.unwrap();
     let read = async |client: &mut Client| {
@@ -297,7 +289,7 @@ async fn reads_are_kept_until_they_are_old() {
 #[ignore = "needs etcd 3.4"]
 async fn a_user_reads_no_more_than_at_a_member() {
     let member = Member::start(Kind::Ours);
-    let proxy = Proxy::start("grpc-proxy", &member.endpoint(), &[]);
+    let proxy = Proxy::start("grpc-proxy", &member.url, &[]);
     let address = proxy.address.as_str();
     etcdctl(address, &["put", "secret", "1"]);
     etcdctl(address, &["get", "secret", "--consistency=s"]);
@@ -315,9 +307,7 @@ async fn a_user_reads_no_more_than_at_a_member() {
     let root = etcdctl(address, &["--user=root:r", "get", "secret", "--consistency=s"]);
     assert_eq!(root, "secret\n1\n");
     let refused = |arguments: &[&str]| {
-        let mut command = Command::new("etcdctl");
-        command.env("ETCDCTL_API", "3").args(["--endpoints", address]).args(arguments);
-        let output = run(&mut command);
+        let output = run(clients::etcdctl(address).args(arguments));
         assert!(!output.status.success(), "{arguments:?}");
         String::from_utf8(output.stderr).unwrap()
     };
@@ -340,9 +330,8 @@ async fn a_user_reads_no_more_than_at_a_member() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_namespace_is_seen_by_the_members_alone() {
     let member = Member::start(Kind::Ours);
-    let proxy = Proxy::start("grpc-proxy", &member.endpoint(), &["--namespace=app/"]);
-    let (mut inside, mut outside) =
-        (proxy.client().await, Client::connect([member.endpoint()], None).await.unwrap());
+    let proxy = Proxy::start("grpc-proxy", &member.url, &["--namespace=app/"]);
+    let (mut inside, mut outside) = (proxy.client().await, member.client().await);
     outside.put("a", "not this", None).await.unwrap();
     let mut watch = inside.watch("", Some(WatchOptions::new().with_all_keys())).await.unwrap();
     assert!(watch.message().await.unwrap().unwrap().created());
@@ -369,10 +358,10 @@ fn proxies_find_each_other() {
     let start = |address: &str| {
         let advertised = format!("--advertise-client-url={address}");
         let flags = ["--resolver-prefix=proxies", "--resolver-ttl=5", &advertised];
-        Proxy::start("grpc-proxy", &member.endpoint(), &flags)
+        Proxy::start("grpc-proxy", &member.url, &flags)
     };
     let (first, _second) = (start("first:1"), start("second:2"));
-    poll::eventually("both proxies in the list", LIMIT, || {
+    poll::blocking("both proxies in the list", LIMIT, || {
         let list = etcdctl(&first.address, &["member", "list"]);
         let both =
             list.lines().count() == 2 && list.contains("first:1") && list.contains("second:2");
@@ -395,7 +384,7 @@ fn certificate(folder: &Path, name: &str) -> [String; 2] {
 fn both_sides_may_have_tls() {
     let folder = tempfile::tempdir().unwrap();
     let [cert, key] = certificate(folder.path(), "member");
-    let port = kijabi_test_ports::free_port();
+    let port = free_port();
     let url = format!("https://127.0.0.1:{port}");
     let flags = [
         &format!("--listen-client-urls={url}"),

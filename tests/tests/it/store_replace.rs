@@ -1,26 +1,22 @@
 //! A member that has lost its disk is replaced by one command, while clients write.
 
 use std::collections::BTreeSet;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
-use kijabi_common::{clock, tasks};
+use kijabi_common::tasks;
 use kijabi_faults::client::Client;
+use kijabi_harness::faults::{Cluster, ClusterProgram};
+use kijabi_harness::poll::eventually;
+use kijabi_harness::process::succeed;
+use kijabi_harness::{clients, request};
 use kijabi_proto::etcdserverpb as pb;
-use kijabi_tests::faults::{Cluster, ClusterProgram};
-use kijabi_tests::process::succeed;
 
-const LIMIT: Duration = Duration::from_secs(60);
-const INTERVAL: Duration = Duration::from_millis(100);
 /// Keys there are before, more than the log keeps.
 const BEFORE: usize = 3_000;
 
 async fn put(client: &Client, key: String) -> Result<(), tonic::Status> {
-    let value = vec![b'x'; 512].into();
-    let request = pb::PutRequest { key: key.into_bytes().into(), value, ..Default::default() };
-    client.kv().put(request).await.map(|_| ())
+    client.kv().put(request::put(&key, [b'x'; 512])).await.map(|_| ())
 }
 
 /// Writes through one member until it is told to stop; returns what was acknowledged.
@@ -40,9 +36,7 @@ async fn load(client: Client, writer: usize, stop: Arc<AtomicBool>) -> BTreeSet<
 
 fn etcdctl(cluster: &Cluster, members: &[usize], arguments: &[&str]) -> String {
     let endpoints: Vec<String> = members.iter().map(|member| cluster.endpoint(*member)).collect();
-    let mut command = Command::new("etcdctl");
-    command.env("ETCDCTL_API", "3").arg("--endpoints").arg(endpoints.join(",")).args(arguments);
-    succeed(&mut command)
+    succeed(clients::etcdctl(&endpoints.join(",")).args(arguments))
 }
 
 /// The line of `etcdctl member list` about a member: id, status, name, peer URL, client URL, whether
@@ -84,19 +78,15 @@ async fn a_member_without_its_disk_is_replaced_by_one_command_under_load() {
     cluster.kill(lost);
     cluster.wipe(lost);
     cluster.replace(lost, &[other, third]);
-    let deadline = clock::now() + LIMIT;
-    let after = loop {
+    let after = eventually("the new member votes", async || {
         // etcdctl waits for the members that it asks.
         let row = listed(&cluster, other, &name);
-        if row.get(1).is_some_and(|status| status == "started")
+        let votes = row.get(1).is_some_and(|status| status == "started")
             && row.last().is_some_and(|learner| learner == "false")
-            && cluster.serves(lost).await
-        {
-            break row;
-        }
-        assert!(clock::now() < deadline, "{row:?}: {}", cluster.output(lost));
-        tokio::time::sleep(INTERVAL).await;
-    };
+            && cluster.serves(lost).await;
+        if votes { Ok(row) } else { Err(format!("{row:?}: {}", cluster.output(lost))) }
+    })
+    .await;
     assert_ne!(after[0], before[0], "under its old id it could vote twice");
     assert_eq!(after[2..5], before[2..5], "name and URLs stay");
     stop.store(true, Ordering::Relaxed);
@@ -109,17 +99,10 @@ async fn a_member_without_its_disk_is_replaced_by_one_command_under_load() {
 
     // Without it there would be no quorum now, and it has everything.
     cluster.kill(other);
-    let deadline = clock::now() + LIMIT;
-    while !cluster.serves(lost).await {
-        assert!(clock::now() < deadline, "{}", cluster.output(lost));
-        tokio::time::sleep(INTERVAL).await;
-    }
-    let everything = pb::RangeRequest {
-        key: vec![0].into(),
-        range_end: vec![0].into(),
-        keys_only: true,
-        ..Default::default()
-    };
+    let serves =
+        async || cluster.serves(lost).await.then_some(()).ok_or_else(|| cluster.output(lost));
+    eventually("it serves", serves).await;
+    let everything = pb::RangeRequest { keys_only: true, ..request::span("\0", "\0") };
     let client = cluster.connect(lost).await.unwrap();
     let found = client.kv().range(everything).await.unwrap().into_inner();
     let found: BTreeSet<String> =

@@ -5,18 +5,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use http::HeaderValue;
+use kijabi_harness::member::{Kind, Member};
 use kijabi_proto::command::{TxnAnswer, TxnsRequest, TxnsResponse};
-use kijabi_proto::etcdserverpb::{self as pb, request_op};
-use kijabi_proto::{TXNS_MAX, TXNS_PATH};
+use kijabi_proto::etcdserverpb::request_op;
+use kijabi_proto::{TXNS_MAX, TXNS_PATH, etcdserverpb as pb};
 use kijabi_store_client::{Dialer, Link, TlsFiles, Txns};
-use kijabi_tests::etcd::{Kind, Member};
 use prost::Message as _;
 use tonic::{Code, Status};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
 fn link(member: &Member) -> Link {
-    Dialer::new(&member.endpoint(), &TlsFiles::default(), LIMIT, "test").unwrap().link()
+    Dialer::new(&member.url, &TlsFiles::default(), LIMIT, "test").unwrap().link()
 }
 
 /// Creates `key` unless it is there.
@@ -46,7 +46,7 @@ async fn each_of_many_transactions_has_its_own_revision_or_its_own_error() {
     const COUNT: usize = 600;
     for kind in [Kind::Ours, Kind::Debians] {
         let member = Member::start(kind);
-        let client = member.client().await;
+        let client = member.grpc().await;
         let txns = Txns::new(link(&member), LIMIT, 1 << 20);
         let lease = |n: usize| i64::from(n % 100 == 7);
         let requests: Vec<_> = (0..COUNT).map(|n| create(&format!("k{n}"), lease(n))).collect();
@@ -67,7 +67,7 @@ async fn each_of_many_transactions_has_its_own_revision_or_its_own_error() {
 #[tokio::test]
 async fn a_shared_call_is_bounded_and_needs_the_rights_of_each_transaction() {
     let member = Member::start(Kind::Ours);
-    let (client, link) = (member.client().await, link(&member));
+    let (client, link) = (member.grpc().await, link(&member));
     let codes = |answers: Vec<TxnAnswer>| -> Vec<Code> {
         answers.iter().map(|answer| answer.code.into()).collect()
     };
@@ -76,7 +76,7 @@ async fn a_shared_call_is_bounded_and_needs_the_rights_of_each_transaction() {
     let refused = together(&link, &vec![create("b", 0); TXNS_MAX + 1]).await;
     assert_eq!(refused.unwrap_err().code(), Code::InvalidArgument);
 
-    let mut admin = etcd_client::Client::connect([member.endpoint()], None).await.unwrap();
+    let mut admin = member.client().await;
     admin.user_add("root", "secret", None).await.unwrap();
     admin.user_grant_role("root", "root").await.unwrap();
     admin.auth_enable().await.unwrap();

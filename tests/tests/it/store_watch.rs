@@ -1,6 +1,5 @@
 //! Watches under concurrent writes: for any start and any reader speed, events arrive exactly once,
 //! in order and in whole revisions, with correct progress notifications.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,12 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use kijabi_common::tasks;
 use kijabi_faults::client::Client;
+use kijabi_harness::member::{Kind, Member};
+use kijabi_harness::request::{create, op, progress};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::request_op::Request as Op;
-use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
 use kijabi_proto::mvccpb::Event;
-use kijabi_tests::etcd::{Kind, Member};
-use tonic::transport::Channel;
 
 use crate::store_proxy::Proxy;
 
@@ -37,12 +35,7 @@ fn watch(key: Bytes, range_end: &'static str, start_revision: i64) -> pb::WatchR
         prev_kv: true,
         ..Default::default()
     };
-    pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) }
-}
-
-fn progress() -> pb::WatchRequest {
-    let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-    pb::WatchRequest { request_union: Some(request) }
+    create(request)
 }
 
 /// Writes: single puts, and transactions that put one key and delete another.
@@ -58,7 +51,7 @@ async fn write(client: Client, writer: usize) {
         let key = key(writer + at * 7 + 1);
         let delete = pb::DeleteRangeRequest { key, ..Default::default() };
         let ops = [Op::RequestPut(put), Op::RequestDeleteRange(delete)];
-        let success = ops.map(|op| pb::RequestOp { request: Some(op) }).to_vec();
+        let success = ops.map(op).to_vec();
         kv.txn(pb::TxnRequest { success, ..Default::default() }).await.unwrap();
     }
 }
@@ -108,19 +101,15 @@ fn revision(event: &Event) -> i64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_watch_sees_the_same_history_while_it_is_written() {
     let member = Member::start(Kind::Ours);
-    write_and_watch(async || member.client().await).await;
+    write_and_watch(async || member.grpc().await).await;
 }
 
 /// The same of watches that share one at the member, and move from one to another.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_watch_through_a_proxy_sees_the_same_history() {
     let member = Member::start(Kind::Ours);
-    let proxy = Proxy::start("grpc-proxy", &member.endpoint(), &[]);
-    write_and_watch(async || {
-        let endpoint = Channel::from_shared(format!("http://{}", proxy.address())).unwrap();
-        Client::new(endpoint.connect().await.unwrap())
-    })
-    .await;
+    let proxy = Proxy::start("grpc-proxy", &member.url, &[]);
+    write_and_watch(async || proxy.grpc().await).await;
 }
 
 async fn write_and_watch(connect: impl AsyncFn() -> Client) {

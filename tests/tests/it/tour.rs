@@ -3,8 +3,8 @@
 use std::process::Command;
 use std::time::Duration;
 
-use kijabi_tests::poll;
-use kijabi_tests::process::{self, Program};
+use kijabi_harness::poll;
+use kijabi_harness::process::{self, Program};
 use tempfile::TempDir;
 
 const LIMIT: Duration = Duration::from_secs(600);
@@ -26,7 +26,7 @@ impl Tour {
 
     /// The rest of the line that has `text`.
     fn says(&mut self, text: &str) -> String {
-        poll::eventually(text, LIMIT, || {
+        poll::blocking(text, LIMIT, || {
             let output = self.program.output();
             assert!(self.program.runs(), "{output}");
             let rest = output.split_once(text).and_then(|it| it.1.split_once('\n'));
@@ -38,7 +38,7 @@ impl Tour {
     fn wait_for_its_processes(&self) {
         let mut grep = Command::new("sh");
         grep.args(["-c", "grep -lsF \"$0\" /proc/[0-9]*/environ"]).arg(self.directory.path());
-        poll::eventually("the end of its processes", Duration::from_secs(60), || {
+        poll::blocking("the end of its processes", Duration::from_secs(60), || {
             let found = String::from_utf8(process::run(&mut grep).stdout).unwrap();
             if found.is_empty() { Ok(()) } else { Err(found) }
         });
@@ -64,7 +64,7 @@ fn a_lost_write_fails_it() {
     let endpoints = format!("--endpoints={}", tour.says("ETCDCTL_ENDPOINTS="));
     tour.says("keys a second");
     tour.program.signal("STOP");
-    poll::eventually("a deletion", LIMIT, || {
+    poll::blocking("a deletion", LIMIT, || {
         let arguments = ["kv", "del", "--prefix", "/orders/", &endpoints];
         let done = process::run(Command::new(process::kijabi()).args(arguments));
         if done.status.success() { Ok(()) } else { Err(format!("{done:?}")) }

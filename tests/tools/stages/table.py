@@ -120,7 +120,7 @@ TESTS = [
         "end-to-end",
         "install_for_tests; scripts/rust-tests.sh rest",
         ("build",),
-        areas=(*STORE, "benches/", "tests/src/", "tests/tests/", "tests/faults/"),
+        areas=(*STORE, "benches/", "tests/harness/", "tests/tests/", "tests/faults/"),
     ),
     DOCS,
     *cluster_tests("debug", "build"),

@@ -39,7 +39,7 @@ pub(super) async fn scripted(replies: &[&str], hangs: bool) -> (SocketAddr, Arc<
 #[tokio::test]
 async fn a_request_with_a_body_passes_a_dead_endpoint() {
     let shutdown = Shutdown::new();
-    let gone = ([127, 0, 0, 1], kijabi_test_ports::free_port()).into();
+    let gone = ([127, 0, 0, 1], kijabi_harness::ports::free_port()).into();
     let address = controller(&[gone, pod().await], &shutdown).await;
     for _ in 0..16 {
         let (status, text) = ask(address, get("/").method("POST"), "body").await;

@@ -177,7 +177,7 @@ async fn ask(at: SocketAddr, request: http::request::Builder, body: &str) -> (St
 async fn a_request_reaches_a_live_pod_with_forwarded_headers() {
     let shutdown = Shutdown::new();
     // One that nobody listens at.
-    let gone = ([127, 0, 0, 1], kijabi_test_ports::free_port()).into();
+    let gone = ([127, 0, 0, 1], kijabi_harness::ports::free_port()).into();
     let address = controller(&[gone, pod().await], &shutdown).await;
     let request = |host: &str| Request::builder().uri("/a/b?c=%20d").header("host", host);
     for _ in 0..8 {

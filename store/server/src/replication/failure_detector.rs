@@ -301,7 +301,10 @@ mod tests {
         let all_refuse = async |urls: &[String]| all_refuse(&resolver, urls).await;
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let listening = format!("http://{}", listener.local_addr().unwrap());
-        let closed = format!("https://127.0.0.1:{}", kijabi_test_ports::free_port());
+        // A port that is bound but not listened on refuses, and nobody else is given it.
+        let bound = tokio::net::TcpSocket::new_v4().unwrap();
+        bound.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let closed = format!("https://{}", bound.local_addr().unwrap());
         assert!(!all_refuse(std::slice::from_ref(&listening)).await);
         assert!(all_refuse(std::slice::from_ref(&closed)).await);
         assert!(!all_refuse(&[closed, listening]).await);

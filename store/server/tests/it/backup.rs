@@ -1,47 +1,23 @@
 //! Backups of a member in this process: saved, refused, restored, exported.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
 use std::path::Path;
 use std::time::Duration;
 
 use etcd_client::{Client, DeleteOptions, GetOptions, PutOptions, WatchOptions};
+use kijabi_harness::embedded::{self, new_member};
 use kijabi_server::backup::{
     BackupError, HashCheck, Import, NewMember, Restored, Saved, SnapshotFile, export, save,
 };
-use kijabi_server::{Config, Member};
+use kijabi_server::{Member, embed};
 use kijabi_store_client::{Connection, StoreFlags};
 
-fn config(data_dir: &Path) -> Config {
-    Config {
-        data_dir: data_dir.to_owned(),
-        listen_client_urls: vec!["http://127.0.0.1:0".into()],
-        ..Config::default()
-    }
-}
-
 async fn start(data_dir: &Path) -> (Member, Client) {
-    let member = Member::start(config(data_dir)).await.unwrap();
-    let client = Client::connect(member.client_urls(), None).await.unwrap();
-    (member, client)
+    embedded::start(embed::config(data_dir)).await
 }
 
 async fn connect(member: &Member) -> Connection {
     let client = kijabi_store_client::Client::new(StoreFlags::default());
     client.connect(&member.client_urls()[0]).await.unwrap()
-}
-
-fn new_member(data_dir: &Path) -> NewMember {
-    NewMember {
-        name: "default".into(),
-        initial_cluster: "default=http://localhost:2380".into(),
-        initial_cluster_token: "etcd-cluster".into(),
-        initial_advertise_peer_urls: "http://localhost:2380".into(),
-        data_dir: data_dir.to_owned(),
-        wal_dir: None,
-        bump_revision: 0,
-        mark_compacted: false,
-    }
 }
 
 fn restore(file: &Path, member: &NewMember) -> Result<Restored, BackupError> {

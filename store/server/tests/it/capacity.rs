@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use etcd_client::{AlarmAction, AlarmType};
 use kijabi_disk::space;
+use kijabi_harness::embedded::Cluster;
+use kijabi_harness::poll::eventually;
 
 use crate::damage::random_bytes;
-use crate::rejoin::restart;
 use crate::repair::keys;
-use crate::support::{Cluster, eventually};
 
 const MIB: u64 = 1 << 20;
 
@@ -62,7 +62,7 @@ async fn log_of_large_entries_stays_bounded_while_a_member_is_down() {
         let log = config.data_dir.join("member/wal");
         eventually("a short log", || async { space::used(&log).unwrap() <= 6 * MIB }).await;
     }
-    restart(&mut cluster, 2).await;
+    cluster.restart(2).await;
     assert_eq!(keys(&cluster, 2).await, Some(1));
     cluster.shutdown().await;
 }

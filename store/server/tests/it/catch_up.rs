@@ -1,16 +1,12 @@
 //! How long a member whose disk was wiped takes to catch up. A measurement, run by hand:
 //! `KEYS=1000000 cargo test --release -p kijabi-server --test it -- catch_up:: --ignored --nocapture`.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
-use crate::support;
-
 use std::time::Duration;
 
 use etcd_client::{GetOptions, MemberAddOptions, Txn, TxnOp};
 use kijabi_common::{clock, tasks};
+use kijabi_harness::embedded::Cluster;
 use kijabi_server::Member;
-use support::Cluster;
 
 /// Keys written in one transaction.
 const BATCH: usize = 100;
@@ -41,8 +37,7 @@ async fn a_wiped_member_catches_up() {
     }
     println!("{keys} keys of 256 bytes written in {:?}", started.elapsed());
 
-    let status = cluster.client(wiped).await.status().await.unwrap();
-    let old_id = status.header().unwrap().member_id();
+    let old_id = cluster.id(wiped).await;
     cluster.stop(wiped).await;
     std::fs::remove_dir_all(&cluster.configs[wiped].data_dir).unwrap();
     let started = clock::now();

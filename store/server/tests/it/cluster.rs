@@ -1,11 +1,10 @@
 //! An in-process cluster of three: every member serves reads and writes, and any one may fail.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
-use crate::support;
-
 use etcd_client::{GetOptions, PutOptions};
-use support::{Cluster, eventually};
+use kijabi_harness::embedded::Cluster;
+use kijabi_harness::poll::eventually;
+
+use crate::raw_call;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_member_takes_writes_and_reads_what_the_others_wrote() {
@@ -158,8 +157,7 @@ async fn leadership_is_transferred_on_request_and_at_shutdown() {
     let leader = cluster.leader().await;
     let mut ids = Vec::new();
     for number in 0..3 {
-        let status = cluster.client(number).await.status().await.unwrap();
-        ids.push(status.header().unwrap().member_id());
+        ids.push(cluster.id(number).await);
     }
     let target = (leader + 1) % 3;
     let rejected = cluster.client(target).await.move_leader(ids[leader]).await.unwrap_err();
@@ -272,7 +270,7 @@ async fn peer_url_rejects_malformed_messages() {
 
     let cluster = Cluster::start(3).await;
     cluster.client(0).await.put("k", "v", None).await.unwrap();
-    let other = cluster.client(1).await.status().await.unwrap().header().unwrap().member_id();
+    let other = cluster.id(1).await;
     let status = cluster.client(0).await.status().await.unwrap();
     let (header, term) = (status.header().unwrap(), status.raft_term());
     let ids = [header.cluster_id(), other, header.member_id()].map(|id| format!("{id:x}"));
@@ -284,7 +282,7 @@ async fn peer_url_rejects_malformed_messages() {
         let path = format!("{url}/kijabi.peer.v1.Peer/{method}");
         let names = ["x-etcd-cluster-id", "x-server-from", "x-raft-to"];
         let headers: Vec<_> = names.into_iter().zip(ids).collect();
-        let (status, text) = support::raw::call(&path, &headers, message).await;
+        let (status, text) = raw_call::call(&path, &headers, message).await;
         // The AppendEntries stream just closes.
         if method != "Append" {
             assert_eq!(status, "11", "{method}: {text}");

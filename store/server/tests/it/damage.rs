@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use etcd_client::PutOptions;
 use kijabi_common::rng;
+use kijabi_harness::embedded::Cluster;
+use kijabi_harness::poll::eventually;
 use kijabi_server::backup::{self, Salvaged};
 
-use crate::rejoin::restart;
 use crate::repair::{KEYS, assert_keeps_writing, file, keys, put_large};
-use crate::support::{Cluster, eventually};
 
 pub(crate) fn random_bytes(bytes: usize) -> Vec<u8> {
     let mut value = vec![0; bytes];
@@ -61,7 +61,7 @@ async fn a_leader_that_cannot_read_what_a_follower_lacks_sends_a_snapshot() {
     let leader = cluster.leader().await;
     damage_an_old_entry(&cluster, leader).await;
     cluster.stop(1 - leader).await;
-    restart(&mut cluster, 2).await;
+    cluster.restart(2).await;
     assert_eq!(keys(&cluster, 2).await, Some(1));
     cluster.shutdown().await;
 }
@@ -70,7 +70,7 @@ async fn a_leader_that_cannot_read_what_a_follower_lacks_sends_a_snapshot() {
 async fn cluster_with_all_members_damaged_keeps_serving_and_recovers() {
     let mut cluster = Cluster::start(2).await;
     put_large(&mut cluster, 0).await;
-    restart(&mut cluster, 0).await;
+    cluster.restart(0).await;
     let value = cluster.client(1).await.get("k60", None).await.unwrap().kvs()[0].value().to_vec();
     cluster.restart_all().await;
     let tables = [0, 1].map(|member| file(&cluster.configs[member], ".sst"));

@@ -1,14 +1,14 @@
 //! Compaction and defragmentation free disk space while clients write.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use etcd_client::{Client, CompactionOptions};
+use etcd_client::CompactionOptions;
 use kijabi_common::tasks;
-use kijabi_server::{Config, Member};
+use kijabi_harness::embedded::{config, start};
+use kijabi_harness::files;
+use kijabi_server::Config;
 
 const KEYS: u64 = 200;
 const VALUE_BYTES: usize = 8 << 10;
@@ -25,25 +25,18 @@ fn value(mut seed: u64) -> Vec<u8> {
 
 /// The total size of the files in `dir`.
 fn on_disk(dir: &Path) -> u64 {
-    let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     // Obsolete files may be deleted during the walk.
-    let size = |path: &Path| std::fs::metadata(path).map_or(0, |metadata| metadata.len());
-    entries.map(|path| if path.is_dir() { on_disk(&path) } else { size(&path) }).sum()
+    let found = files::walk(dir).into_iter().flat_map(std::fs::metadata);
+    found.filter(std::fs::Metadata::is_file).map(|file| file.len()).sum()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn compacted_revisions_leave_the_disk_while_clients_write() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
-    let config = Config {
-        data_dir: data.clone(),
-        listen_client_urls: vec!["http://127.0.0.1:0".into()],
-        // Forces a Raft snapshot, which must not keep the files.
-        snapshot_entries: 1_000,
-        ..Config::default()
-    };
-    let member = Member::start(config).await.unwrap();
-    let mut client = Client::connect(member.client_urls(), None).await.unwrap();
+    // Forces a Raft snapshot, which must not keep the files.
+    let config = Config { snapshot_entries: 1_000, ..config(dir.path()) };
+    let (member, mut client) = start(config).await;
     for number in 0..10 * KEYS {
         client.put(format!("k{:04}", number % KEYS), value(number), None).await.unwrap();
     }

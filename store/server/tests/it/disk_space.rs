@@ -1,8 +1,5 @@
 //! Members on small disks: they refuse writes instead of stopping, and recover by themselves.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
-use std::process::Command;
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -11,41 +8,21 @@ use futures::future::join_all;
 use kijabi_common::tasks;
 use kijabi_disk::space;
 use kijabi_disk::state::State;
+use kijabi_harness::embedded::Cluster;
+use kijabi_harness::files::Disk;
+use kijabi_harness::poll::{TIMEOUT, eventually};
+use kijabi_harness::web::metric;
 use kijabi_machine::state::{StateBatch, Table};
 
 use crate::damage::random_bytes;
-use crate::rejoin::metric;
-use crate::support::{Cluster, TIMEOUT, eventually};
 
+const DISK_MIB: usize = 24;
 const VALUE_BYTES: usize = 100_000;
 const NO_SPACE: &str = "database space exceeded";
 
-/// A file system of a given size, unmounted when dropped.
-struct Disk(tempfile::TempDir);
-
-impl Disk {
-    fn new() -> Self {
-        let disk = Self(tempfile::tempdir().unwrap());
-        disk.mount("size=24m");
-        disk
-    }
-
-    fn mount(&self, options: &str) {
-        let mut command = Command::new("mount");
-        command.args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(self.0.path());
-        assert!(command.status().unwrap().success());
-    }
-}
-
-impl Drop for Disk {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("--lazy").arg(self.0.path()).status();
-    }
-}
-
 fn resize(disks: &[Disk], mib: usize) {
     for disk in disks {
-        disk.mount(&format!("remount,size={mib}m"));
+        disk.resize(mib);
     }
 }
 
@@ -54,7 +31,7 @@ async fn start(size: usize, disks: &[Disk]) -> Cluster {
     Cluster::start_with(size, |config| {
         config.wal_file_bytes = 2 << 20;
         if let Some(disk) = disks.get(config.name[1..].parse::<usize>().unwrap()) {
-            config.data_dir = disk.0.path().join("data");
+            config.data_dir = disk.path().join("data");
         }
     })
     .await
@@ -81,7 +58,7 @@ async fn delete_and_compact(cluster: &Cluster) {
 }
 
 async fn make_leader(cluster: &Cluster, member: usize) {
-    let id = cluster.client(member).await.status().await.unwrap().header().unwrap().member_id();
+    let id = cluster.id(member).await;
     cluster.client(cluster.leader().await).await.move_leader(id).await.unwrap();
 }
 
@@ -94,7 +71,7 @@ async fn reports_no_space(cluster: &Cluster, member: usize) -> bool {
 #[ignore = "needs root"]
 async fn full_disks_refuse_puts_until_keys_are_deleted_and_compacted() {
     for size in [1, 3] {
-        let disks: Vec<Disk> = (0..size).map(|_| Disk::new()).collect();
+        let disks: Vec<Disk> = (0..size).map(|_| Disk::new(DISK_MIB)).collect();
         let cluster = start(size, &disks).await;
         let mut acknowledged = 0;
         // Leadership may move meanwhile, which fails a write in another way.
@@ -123,8 +100,8 @@ async fn full_disks_refuse_puts_until_keys_are_deleted_and_compacted() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
 async fn the_member_with_the_smallest_of_three_short_disks_is_freed_by_deletions() {
-    let disks = [Disk::new(), Disk::new(), Disk::new()];
-    disks[0].mount("remount,size=21m");
+    let disks = [Disk::new(DISK_MIB), Disk::new(DISK_MIB), Disk::new(DISK_MIB)];
+    disks[0].resize(21);
     let cluster = start(3, &disks).await;
     // Through the member itself: if it lagged by a segment, it would need a snapshot.
     for number in 0..1_000 {
@@ -142,7 +119,7 @@ async fn the_member_with_the_smallest_of_three_short_disks_is_freed_by_deletions
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
 async fn one_full_member_leaves_the_writes_to_the_others_and_catches_up() {
-    let disks = [Disk::new()];
+    let disks = [Disk::new(DISK_MIB)];
     let mut cluster = start(3, &disks).await;
     make_leader(&cluster, 0).await;
     // More than its disk holds.
@@ -171,7 +148,7 @@ async fn one_full_member_leaves_the_writes_to_the_others_and_catches_up() {
     .await;
     // It lacks more than fits, and must stop short of the last byte.
     eventually("it takes entries again", || async { applied().await > paused_at }).await;
-    disks[0].mount("remount,size=200m");
+    disks[0].resize(200);
     eventually("a put", || async { put(&mut cluster.client(0).await, 0).await.is_ok() }).await;
     assert_eq!(count(&cluster, 0).await, Some(300));
     cluster.shutdown().await;
@@ -180,7 +157,7 @@ async fn one_full_member_leaves_the_writes_to_the_others_and_catches_up() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
 async fn a_disk_full_of_long_keys_has_room_for_their_tombstones() {
-    let disks = [Disk::new()];
+    let disks = [Disk::new(DISK_MIB)];
     let cluster = start(1, &disks).await;
     let mut client = cluster.client(0).await;
     let refusal = loop {
@@ -198,7 +175,7 @@ async fn a_disk_full_of_long_keys_has_room_for_their_tombstones() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
 async fn short_disks_keep_the_log_for_a_member_that_restarts() {
-    let disks = [Disk::new(), Disk::new(), Disk::new()];
+    let disks = [Disk::new(DISK_MIB), Disk::new(DISK_MIB), Disk::new(DISK_MIB)];
     resize(&disks, 40);
     let mut cluster = start(3, &disks).await;
     let leader = cluster.leader().await;
@@ -235,7 +212,7 @@ async fn burst(cluster: &Cluster) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
 async fn a_burst_of_puts_gets_nospace_and_the_member_starts_again() {
-    let disks = [Disk::new()];
+    let disks = [Disk::new(DISK_MIB)];
     let mut cluster = start(1, &disks).await;
     let errors = burst(&cluster).await;
     assert!(errors.iter().all(|error| error.contains(NO_SPACE)), "{errors:?}");
@@ -251,7 +228,7 @@ async fn a_burst_of_puts_gets_nospace_and_the_member_starts_again() {
 #[ignore = "needs root"]
 async fn the_only_short_member_survives_a_burst_as_leader_and_as_follower() {
     for leader in [0, 1] {
-        let disks = [Disk::new()];
+        let disks = [Disk::new(DISK_MIB)];
         let cluster = start(3, &disks).await;
         make_leader(&cluster, leader).await;
         let acknowledged = 500 - burst(&cluster).await.len();
@@ -267,7 +244,7 @@ async fn the_only_short_member_survives_a_burst_as_leader_and_as_follower() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
 async fn a_small_transaction_that_writes_large_values_again_gets_nospace() {
-    let disks = [Disk::new()];
+    let disks = [Disk::new(DISK_MIB)];
     let cluster = start(1, &disks).await;
     let mut client = cluster.client(0).await;
     for number in 0..60 {
@@ -288,7 +265,7 @@ async fn a_small_transaction_that_writes_large_values_again_gets_nospace() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
 async fn a_paused_member_ends_its_streams_and_gives_no_backup() {
-    let disks = [Disk::new()];
+    let disks = [Disk::new(DISK_MIB)];
     let cluster = start(3, &disks).await;
     make_leader(&cluster, 1).await;
     let mut client = cluster.client(0).await;
@@ -306,8 +283,8 @@ async fn a_paused_member_ends_its_streams_and_gives_no_backup() {
     })
     .await;
     // Another program leaves it half a segment.
-    let left = space::available(disks[0].0.path()).unwrap() - (1 << 20);
-    let filler = disks[0].0.path().join("filler");
+    let left = space::available(disks[0].path()).unwrap() - (1 << 20);
+    let filler = disks[0].path().join("filler");
     std::fs::write(&filler, vec![0; left as usize]).unwrap();
     // More than fits, also when it has freed its log.
     let mut writer = cluster.client(1).await;
@@ -345,8 +322,8 @@ async fn a_paused_member_ends_its_streams_and_gives_no_backup() {
 #[test]
 #[ignore = "needs root"]
 fn a_stalled_write_fails_when_a_flush_meets_a_full_disk() {
-    let disk = Disk::new();
-    let state = State::open(&disk.0.path().join("state")).unwrap();
+    let disk = Disk::new(DISK_MIB);
+    let state = State::open(&disk.path().join("state")).unwrap();
     let (sender, result) = mpsc::channel();
     std::thread::spawn(move || {
         let value = random_bytes(4 << 20);

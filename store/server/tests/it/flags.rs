@@ -1,12 +1,14 @@
 //! Rarely used values of etcd's flags.
-#![allow(clippy::unwrap_used, reason = "a test may")]
 
-use crate::support::authority::{Authority, Defect};
-use crate::support::tls_client::{Client, raw};
-use crate::support::{Cluster, TIMEOUT, eventually};
-
+use kijabi_harness::authority::{Authority, Defect};
+use kijabi_harness::clients::put;
+use kijabi_harness::embedded::{Cluster, config, start};
+use kijabi_harness::poll::{TIMEOUT, eventually};
+use kijabi_harness::ports::free_port;
 use kijabi_server::config::TlsFiles;
 use kijabi_server::{Config, Member};
+
+use crate::tls_client::{Client, raw};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_port_takes_clients_with_and_without_tls() {
@@ -14,8 +16,7 @@ async fn one_port_takes_clients_with_and_without_tls() {
     let ca = Authority::new(dir.path(), "ca");
     let server = ca.issue("server", 1, &["127.0.0.1"], Defect::None);
     // Port 0 would give each URL a different port.
-    let (address, socket) =
-        (format!("127.0.0.1:{}", kijabi_test_ports::free_port()), dir.path().join("both"));
+    let (address, socket) = (format!("127.0.0.1:{}", free_port()), dir.path().join("both"));
     let urls = [
         format!("http://{address}"),
         format!("https://{address}"),
@@ -36,7 +37,7 @@ async fn one_port_takes_clients_with_and_without_tls() {
     assert_eq!(member.client_urls(), urls);
     let address = member.client_addrs()[0];
     for _ in 0..2 {
-        let secure = Client::new(&ca.file("ca"), None).get(address, "/health").await.unwrap();
+        let secure = Client::new(&ca.file(), None).get(address, "/health").await.unwrap();
         assert_eq!(secure.status, "HTTP/1.1 200 OK");
         let request = b"GET /health HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
         let plain = raw(address, request).await.unwrap();
@@ -71,17 +72,10 @@ async fn members_reach_each_other_by_unix_sockets() {
 #[tokio::test(flavor = "multi_thread")]
 async fn force_new_cluster_works_on_an_empty_directory() {
     let dir = tempfile::tempdir().unwrap();
-    let config = Config {
-        data_dir: dir.path().join("data"),
-        listen_client_urls: vec!["http://127.0.0.1:0".into()],
-        force_new_cluster: true,
-        ..Config::default()
-    };
+    let config = Config { force_new_cluster: true, ..config(dir.path()) };
     for revision in [2, 3] {
-        let member = Member::start(config.clone()).await.unwrap();
-        let mut client = etcd_client::Client::connect(member.client_urls(), None).await.unwrap();
-        let put = client.put("k", "v", None).await.unwrap();
-        assert_eq!(put.header().unwrap().revision(), revision);
+        let (member, mut client) = start(config.clone()).await;
+        assert_eq!(put(&mut client, "k", "v").await, revision);
         member.shutdown().await;
     }
 }
@@ -91,8 +85,7 @@ async fn force_new_cluster_works_on_an_empty_directory() {
 async fn restarted_removed_member_exits_cleanly() {
     let mut cluster = Cluster::start(3).await;
     let removed_member = (cluster.leader().await + 1) % 3;
-    let id =
-        cluster.client(removed_member).await.status().await.unwrap().header().unwrap().member_id();
+    let id = cluster.id(removed_member).await;
     let client = cluster.client((removed_member + 1) % 3).await;
     eventually("the member is removed", || {
         let mut client = client.clone();

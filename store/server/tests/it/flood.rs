@@ -1,34 +1,21 @@
 //! HTTP/2 floods and malformed gRPC messages, sent as raw bytes. Each affects only its own
 //! connection.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
-use crate::support;
-
 use std::time::Duration;
 
-use etcd_client::Client;
-use kijabi_server::{Config, Member};
+use kijabi_harness::clients::client;
+use kijabi_harness::embedded::{config, start};
+use kijabi_server::Member;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+
+use crate::head_of_line::frame;
+use crate::raw_call;
 
 /// Time in which the server must close a flooded connection.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const ENHANCE_YOUR_CALM: u32 = 11;
-
-fn config(dir: &std::path::Path) -> Config {
-    Config {
-        data_dir: dir.join("data"),
-        listen_client_urls: vec!["http://127.0.0.1:0".into()],
-        ..Config::default()
-    }
-}
-
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
-    [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
-}
 
 /// A header block from HPACK's static table: `POST / http`.
 const HEAD: &[u8] = &[0x83, 0x84, 0x86, 0x41, 1, b'h'];
@@ -93,8 +80,7 @@ fn goaway(mut bytes: &[u8]) -> Option<u32> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flood_ends_its_own_connection_and_no_other() {
     let dir = tempfile::tempdir().unwrap();
-    let member = Member::start(config(dir.path())).await.unwrap();
-    let mut healthy = Client::connect(member.client_urls(), None).await.unwrap();
+    let (member, mut healthy) = start(config(dir.path())).await;
     let many = |bytes: Vec<u8>| move |_: u32| bytes.repeat(1_000);
     type Flood = Box<dyn Fn(u32) -> Vec<u8>>;
     let floods: Vec<(&str, Flood)> = vec![
@@ -149,8 +135,7 @@ async fn burst_of_cancelled_calls_keeps_the_connection() {
 #[tokio::test(flavor = "multi_thread")]
 async fn zero_window_and_many_streams_do_not_block_other_clients() {
     let dir = tempfile::tempdir().unwrap();
-    let member = Member::start(config(dir.path())).await.unwrap();
-    let mut healthy = Client::connect(member.client_urls(), None).await.unwrap();
+    let (member, mut healthy) = start(config(dir.path())).await;
     let mut stalled = TcpStream::connect(member.client_addrs()[0]).await.unwrap();
     // SETTINGS_INITIAL_WINDOW_SIZE = 0, so no response body can be sent.
     stalled.write_all(&[PREFACE, &frame(4, 0, 0, &[0, 4, 0, 0, 0, 0])].concat()).await.unwrap();
@@ -178,13 +163,13 @@ async fn oversized_and_compressed_messages_are_rejected_early() {
     let path = |rpc: &str| format!("{}/etcdserverpb.{rpc}", member.client_urls()[0]);
     let claimed = [&[0, 0xff, 0xff, 0xff, 0xff][..], &[0x0a; 100]].concat();
     for rpc in ["KV/Put", "KV/Range", "KV/Txn", "Watch/Watch", "Lease/LeaseKeepAlive"] {
-        let (status, text) = support::raw::call(&path(rpc), &[], claimed.clone()).await;
+        let (status, text) = raw_call::call(&path(rpc), &[], claimed.clone()).await;
         assert_eq!(status, "8", "{rpc}: {text}");
         assert!(text.starts_with("grpc: received message larger than max ("), "{rpc}: {text}");
     }
     let garbage = vec![0, 0, 0, 0, 4, 0xff, 0xff, 0xff, 0xff];
     for rpc in ["KV/Put", "Watch/Watch", "Lease/LeaseKeepAlive"] {
-        let (status, text) = support::raw::call(&path(rpc), &[], garbage.clone()).await;
+        let (status, text) = raw_call::call(&path(rpc), &[], garbage.clone()).await;
         assert_eq!(status, "13", "{rpc}: {text}");
     }
     let mut bomb = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
@@ -196,9 +181,9 @@ async fn oversized_and_compressed_messages_are_rejected_early() {
     let length = u32::try_from(bomb.len()).unwrap().to_be_bytes();
     let compressed = [&[1][..], &length, &bomb].concat();
     let headers = [("grpc-encoding", "gzip")];
-    let (status, text) = support::raw::call(&path("KV/Put"), &headers, compressed).await;
+    let (status, text) = raw_call::call(&path("KV/Put"), &headers, compressed).await;
     assert_eq!(status, "12", "{text}");
-    let mut client = Client::connect(member.client_urls(), None).await.unwrap();
+    let mut client = client(&member.client_urls()[0]).await;
     client.put("k", "v", None).await.unwrap();
     member.shutdown().await;
 }

@@ -1,19 +1,18 @@
 //! The JSON gateway of a member, over HTTP and WebSocket.
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
-use crate::web;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use futures::{SinkExt as _, StreamExt as _};
 use http::{Method, Request};
 use http_body_util::Full;
+use kijabi_harness::embedded::config;
+use kijabi_harness::poll::TIMEOUT;
+use kijabi_harness::web::{Lines, empty, post, post_json, raw, read, send};
 use kijabi_server::{Config, Member};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
-use web::{Lines, TIMEOUT, config, empty, post, post_json, raw, read, send};
 
 async fn start() -> (Member, tempfile::TempDir) {
     start_with(|_| {}).await

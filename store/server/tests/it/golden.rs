@@ -2,9 +2,6 @@
 //!
 //! The cases run in order on one store, so revisions are exact. Ids, terms, sizes, hashes, tokens
 //! and remaining times are masked in the recording (`"*"`); everything else must agree.
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
-use crate::web;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,9 +10,11 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::Request;
 use http_body_util::{BodyExt as _, Full};
+use kijabi_harness::embedded::config;
+use kijabi_harness::poll::TIMEOUT;
+use kijabi_harness::web::{read, send};
 use kijabi_server::Member;
 use serde_json::{Map, Value, json};
-use web::{config, read, send};
 
 const RECORDING: &str = include_str!("../data/etcd-3.6.jsonl");
 
@@ -138,7 +137,7 @@ async fn read_lines(
             continue;
         }
         let silent = recorded[received.len()] == SILENCE;
-        let timeout = if silent { Duration::from_millis(200) } else { web::TIMEOUT };
+        let timeout = if silent { Duration::from_millis(200) } else { TIMEOUT };
         match tokio::time::timeout(timeout, body.frame()).await {
             Ok(Some(frame)) => buffer.extend_from_slice(&frame.unwrap().into_data().unwrap()),
             Ok(None) => break,

@@ -1,11 +1,11 @@
 //! Head-of-line blocking: small requests next to large responses on one HTTP/2 connection.
 
+use kijabi_harness::embedded::Cluster;
+use kijabi_harness::poll::{TIMEOUT, eventually};
 use kijabi_proto::etcdserverpb::{PutRequest, RangeRequest};
 use prost::Message;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-
-use crate::support::{Cluster, TIMEOUT, eventually};
 
 const SETTINGS: u8 = 4;
 const WINDOW_UPDATE: u8 = 8;
@@ -15,7 +15,7 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 const WINDOW_MAX: u32 = (1 << 31) - 1;
 
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }

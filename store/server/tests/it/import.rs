@@ -3,20 +3,17 @@
 //! `data/import/` has directories of killed members, with most data only in the WAL, their
 //! snapshots and their responses. Its README says how they were recorded.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
-use crate::web;
-
-use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use http::HeaderValue;
+use kijabi_harness::embedded::{config, new_member};
+use kijabi_harness::files::contents;
+use kijabi_harness::web::{post, post_json, read, send};
 use kijabi_server::Member;
-use kijabi_server::backup::{HashCheck, Import, NewMember};
+use kijabi_server::backup::{HashCheck, Import};
 use serde_json::{Value, json};
-use web::{config, post, post_json, read, send};
 
 /// Unpacks a recording into a directory.
 fn unpacked(name: &str) -> tempfile::TempDir {
@@ -31,16 +28,7 @@ fn unpacked(name: &str) -> tempfile::TempDir {
 /// Restores `from` into `dir` and starts the member.
 async fn imported(from: &Path, dir: &Path, check: HashCheck) -> Member {
     let target = config(dir);
-    let member = NewMember {
-        name: "default".into(),
-        initial_cluster: "default=http://localhost:2380".into(),
-        initial_cluster_token: "etcd-cluster".into(),
-        initial_advertise_peer_urls: "http://localhost:2380".into(),
-        data_dir: target.data_dir.clone(),
-        wal_dir: None,
-        bump_revision: 0,
-        mark_compacted: false,
-    };
+    let member = new_member(&target.data_dir);
     // The leftovers of a killed attempt.
     fs::create_dir_all(target.data_dir.join("member.new/snap/state-1")).unwrap();
     fs::write(target.data_dir.join("LOCK"), "").unwrap();
@@ -158,20 +146,6 @@ async fn etcd_3_6_on_data_of_3_5() {
     check_import("etcd-3.5-then-3.6").await;
 }
 
-/// All files under a directory, with their contents.
-fn tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut files = BTreeMap::new();
-    for entry in fs::read_dir(dir).unwrap().map(Result::unwrap) {
-        let (path, name) = (entry.path(), PathBuf::from(entry.file_name()));
-        if path.is_dir() {
-            files.extend(tree(&path).into_iter().map(|(below, file)| (name.join(below), file)));
-        } else {
-            files.insert(name, fs::read(&path).unwrap());
-        }
-    }
-    files
-}
-
 /// The cluster id and member id in the recording.
 fn ids(responses: &Path) -> Value {
     let lines = fs::read_to_string(responses).unwrap();
@@ -200,12 +174,12 @@ async fn takeover_continues_where_etcd_stopped() {
     for name in ["etcd-3.5", "etcd-3.6-snapshots"] {
         let files = unpacked(name);
         let data = files.path().join("data");
-        let before = tree(&data.join("member"));
+        let before = contents(&data.join("member"));
         // The second start takes nothing over.
         for _ in 0..2 {
             check_takeover(config(files.path()), &files.path().join("answers.json")).await;
         }
-        assert!(tree(&data.join("member.etcd")) == before, "{name}: etcd's files changed");
+        assert!(contents(&data.join("member.etcd")) == before, "{name}: etcd's files changed");
         assert!(!data.join("member.new").exists() && !data.join("member.etcd.2").exists());
         // Roll back to etcd's files, and take over again.
         fs::rename(data.join("member"), data.join("member.kijabi")).unwrap();
@@ -223,7 +197,7 @@ async fn interrupted_takeover_is_restarted_or_completed() {
     fs::rename(data.join("member/wal"), &wal_dir).unwrap();
     let mut config = config(files.path());
     config.wal_dir = Some(wal_dir.clone());
-    let log = tree(&wal_dir);
+    let log = contents(&wal_dir);
     // Interrupted midway, with a partial state and WAL.
     fs::create_dir_all(data.join("member.new/snap/state-1")).unwrap();
     fs::write(data.join("member.new/snap/state-1/CURRENT"), "MANIFEST-000001\n").unwrap();
@@ -233,7 +207,7 @@ async fn interrupted_takeover_is_restarted_or_completed() {
     fs::rename(data.join("member"), data.join("member.new")).unwrap();
     check_takeover(config, &responses).await;
     assert!(data.join("member.etcd").exists() && !data.join("member.etcd.2").exists());
-    let kept = tree(&wal_dir.join("member.etcd"));
+    let kept = contents(&wal_dir.join("member.etcd"));
     assert!(log.iter().all(|(name, file)| name.extension().is_none_or(|kind| kind != "wal")
         || kept.get(name) == Some(file)));
 }

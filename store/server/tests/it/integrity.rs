@@ -1,17 +1,14 @@
 //! The corruption check, with a member whose data has diverged.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
-use crate::support;
-
 use std::time::Duration;
 
 use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp};
 use kijabi_disk::state::State;
+use kijabi_harness::embedded::Cluster;
+use kijabi_harness::poll::eventually;
 use kijabi_machine::state::{StateBatch, StateView as _, Table};
 use kijabi_proto::mvccpb::KeyValue;
 use prost::Message as _;
-use support::{Cluster, eventually};
 
 /// Changes the stored value of `key` in a stopped member's files.
 fn corrupt_value(cluster: &Cluster, number: usize, key: &str) {
@@ -121,7 +118,7 @@ async fn without_a_majority_the_alarm_is_raised_and_writes_end() {
     cluster.stop(1).await;
     std::fs::remove_dir_all(&cluster.configs[1].data_dir).unwrap();
     cluster.configs[1].initial_cluster_existing = true;
-    crate::rejoin::restart(&mut cluster, 1).await;
+    cluster.restart(1).await;
     eventually("a write", || async { cluster.client(0).await.put("k", "v", None).await.is_ok() })
         .await;
     cluster.shutdown().await;

@@ -7,12 +7,12 @@ use etcd_client::{
 };
 use futures::TryStreamExt as _;
 use kijabi_common::tasks;
+use kijabi_harness::embedded::Cluster;
+use kijabi_harness::poll::TIMEOUT;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::kv_client::KvClient;
 use kijabi_proto::etcdserverpb::lease_client::LeaseClient;
 use tokio::net::TcpStream;
-
-use crate::support::{Cluster, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn renewals_of_one_stream_share_entries_and_are_answered_in_order() {

@@ -1,29 +1,19 @@
 //! Remaining TTLs survive leader changes and restarts. A renewed lease never expires, and an
 //! abandoned one expires however often the leader changes.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
-use crate::support;
-
 use std::time::Duration;
 
 use etcd_client::{Client, PutOptions};
 use kijabi_common::{clock, tasks};
+use kijabi_harness::embedded::Cluster;
+use kijabi_harness::poll::eventually;
 use kijabi_server::Member;
-use support::{Cluster, TIMEOUT, eventually};
 
 const TTL: i64 = 60;
 
 /// A lease's remaining TTL, with retries.
 async fn remaining_ttl(client: &mut Client, lease: i64) -> i64 {
-    let deadline = clock::now() + TIMEOUT;
-    loop {
-        match client.lease_time_to_live(lease, None).await {
-            Ok(response) => return response.ttl(),
-            Err(error) => assert!(clock::now() < deadline, "{error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually("its TTL", async || client.lease_time_to_live(lease, None).await).await.ttl()
 }
 
 async fn wait_for_ttl(client: &Client, lease: i64, seconds: i64) {
@@ -56,12 +46,7 @@ async fn transfer_leadership(cluster: &Cluster, ids: &[u64]) -> bool {
 }
 
 async fn ids(cluster: &Cluster) -> Vec<u64> {
-    let mut ids = Vec::new();
-    for number in cluster.running() {
-        let status = cluster.client(number).await.status().await.unwrap();
-        ids.push(status.header().unwrap().member_id());
-    }
-    ids
+    futures::future::join_all(cluster.running().into_iter().map(|number| cluster.id(number))).await
 }
 
 /// LEASE-1.
@@ -108,9 +93,7 @@ async fn full_restart_keeps_remaining_ttls() {
         for number in 0..size {
             cluster.stop(number).await;
         }
-        let starting = cluster.configs.iter().cloned().map(Member::start);
-        let started = futures::future::join_all(starting).await;
-        cluster.members = started.into_iter().map(|member| Some(member.unwrap())).collect();
+        cluster.start_stopped(Member::start).await;
         let mut client = cluster.client(0).await;
         assert_remaining(&mut client, lease, granted, TTL - 2).await;
         cluster.shutdown().await;

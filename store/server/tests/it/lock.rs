@@ -1,23 +1,17 @@
 //! Locks and elections of a member, over gRPC.
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
-use crate::support::{Cluster, eventually};
-use crate::web;
-
-use std::time::Duration;
 
 use kijabi_common::tasks;
-use kijabi_proto::etcdserverpb as pb;
+use kijabi_harness::clients::{etcdctl, grpc};
+use kijabi_harness::embedded::{Cluster, config};
+use kijabi_harness::poll::{TIMEOUT, eventually};
 use kijabi_proto::etcdserverpb::kv_client::KvClient;
 use kijabi_proto::etcdserverpb::lease_client::LeaseClient;
-use kijabi_proto::v3electionpb as election;
 use kijabi_proto::v3electionpb::election_client::ElectionClient;
-use kijabi_proto::v3lockpb as lock;
 use kijabi_proto::v3lockpb::lock_client::LockClient;
+use kijabi_proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
 use kijabi_server::Member;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-use web::{TIMEOUT, config};
 
 struct Clients {
     member: Member,
@@ -29,8 +23,7 @@ impl Clients {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let member = Member::start(config(dir.path())).await.unwrap();
-        let channel = Channel::from_shared(member.client_urls()[0].clone()).unwrap();
-        let channel = channel.connect().await.unwrap();
+        let channel = grpc(&member.client_urls()[0]).await.channel();
         Self { member, _dir: dir, channel }
     }
 
@@ -83,12 +76,7 @@ impl Clients {
     }
 
     async fn until(&self, reached: impl Fn(&[String]) -> bool) {
-        let polling = async {
-            while !reached(&self.keys("l/").await) {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        tokio::time::timeout(TIMEOUT, polling).await.unwrap();
+        eventually("the keys of the lock", async || reached(&self.keys("l/").await)).await;
     }
 }
 
@@ -262,9 +250,8 @@ async fn etcdctl_locks_and_elections_interoperate_with_the_services() {
     clients.grant(1, 600).await;
     clients.lock(1).await.unwrap();
     let etcdctl = |arguments: &[&str]| {
-        tokio::process::Command::new("etcdctl")
-            .env("ETCDCTL_API", "3")
-            .args(["--endpoints", &clients.member.client_urls()[0]])
+        let command = etcdctl(&clients.member.client_urls()[0]);
+        tokio::process::Command::from(command)
             .args(arguments)
             .stdout(std::process::Stdio::piped())
             .kill_on_drop(true)

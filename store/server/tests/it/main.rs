@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests may")]
 
+mod auth;
 mod backup;
 mod capacity;
 mod catch_up;
@@ -25,11 +26,11 @@ mod membership_etcdctl;
 mod membership_sequences;
 mod membership_states;
 mod monitoring;
+mod raw_call;
 mod reads;
 mod rejoin;
 mod repair;
 mod stopping;
-mod support;
 mod tls;
+mod tls_client;
 mod watch_cluster;
-mod web;

@@ -1,7 +1,5 @@
 //! One member in this process, seen through the crate `etcd-client` and plain HTTP.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
 use std::future::Future as _;
 use std::time::Duration;
 
@@ -9,41 +7,13 @@ use etcd_client::{
     AlarmAction, AlarmOptions, AlarmType, Client, CompactionOptions, DeleteOptions, GetOptions,
     PutOptions, Txn, TxnOp, WatchOptions,
 };
+use http::Method;
+use kijabi_harness::embedded::{config, start};
+use kijabi_harness::poll::eventually;
+use kijabi_harness::web::{self, get};
 use kijabi_server::{Config, Member};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UnixStream};
-
-use crate::support::eventually;
-
-fn config(dir: &std::path::Path) -> Config {
-    Config {
-        data_dir: dir.join("data"),
-        listen_client_urls: vec!["http://127.0.0.1:0".into()],
-        ..Config::default()
-    }
-}
-
-async fn start(config: Config) -> (Member, Client) {
-    let member = Member::start(config).await.unwrap();
-    let client = Client::connect(member.client_urls(), None).await.unwrap();
-    (member, client)
-}
-
-async fn http(member: &Member, method: &str, path: &str) -> String {
-    let mut stream = TcpStream::connect(member.client_addrs()[0]).await.unwrap();
-    let request = format!("{method} {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).await.unwrap();
-    response
-}
-
-/// The status and the body of a GET.
-async fn get(member: &Member, path: &str) -> (u16, String) {
-    let response = http(member, "GET", path).await;
-    let status = response[9..12].parse().unwrap();
-    (status, response.split_once("\r\n\r\n").unwrap().1.to_owned())
-}
+use tokio::net::UnixStream;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restart_keeps_data_and_continues_revisions() {
@@ -112,7 +82,7 @@ async fn the_log_is_purged_behind_snapshots_and_the_state_survives() {
         entries.map(|entry| entry.unwrap().file_name().to_string_lossy().into()).collect()
     };
     let is_flushed = || names("snap/state-1").iter().any(|name| name.contains(".sst"));
-    crate::support::eventually("a snapshot", || async { is_flushed() }).await;
+    eventually("a snapshot", || async { is_flushed() }).await;
     assert_eq!(names("snap"), ["state-1"], "no checkpoint is kept");
     member.shutdown().await;
     let (member, mut client) = start(config).await;
@@ -296,12 +266,12 @@ async fn http_answers_as_etcd_does() {
     ] {
         assert_eq!(get(&member, path).await, (status, body.to_owned()), "{path}");
     }
-    let rejected = http(&member, "POST", "/health").await;
-    assert!(rejected.starts_with("HTTP/1.1 405"), "{rejected}");
-    assert!(rejected.contains("allow: GET"), "{rejected}");
+    let rejected = web::send(&member, web::empty(Method::POST, "/health")).await;
+    assert_eq!(rejected.status(), 405);
+    assert_eq!(rejected.headers()["allow"], "GET");
     let other = Config {
         listen_peer_urls: vec!["http://127.0.0.1:0".into()],
-        ..self::config(&dir.path().join("other"))
+        ..config(&dir.path().join("other"))
     };
     Member::start(other).await.unwrap().shutdown().await;
     let (_, metrics) = get(&member, "/metrics").await;

@@ -1,21 +1,17 @@
 //! Membership changes under write load.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
-use crate::support;
-use crate::web;
-
 use std::time::Duration;
 
 use etcd_client::{Client, GetOptions, MemberAddOptions};
-use http::Method;
 use kijabi_common::tasks;
-use kijabi_server::{Config, Member};
-use support::reconfig::{
-    Load, add_and_start, add_config, error_message, id_of, list_members, no_strict_checks,
-    set_initial_cluster, start, written,
+use kijabi_harness::embedded::Cluster;
+use kijabi_harness::embedded::reconfig::{
+    Load, add_and_start, add_config, error_message, list_members, no_strict_checks,
+    set_initial_cluster, written,
 };
-use support::{Cluster, TIMEOUT, eventually};
+use kijabi_harness::poll::{TIMEOUT, eventually};
+use kijabi_harness::web;
+use kijabi_server::{Config, Member};
 
 /// The error of a start that must fail.
 async fn start_error(config: Config) -> String {
@@ -36,7 +32,7 @@ async fn a_cluster_grows_to_five_and_shrinks_to_one_under_load_and_loses_nothing
     }
     // Every added member votes, so the cluster keeps a quorum as the first ones are removed.
     for number in 0..4 {
-        let id = id_of(&cluster, number).await;
+        let id = cluster.id(number).await;
         // Through the member that stays, so that a leader is removed through a follower.
         let mut client = cluster.client(4).await;
         let remaining = client.member_remove(id).await.unwrap();
@@ -83,7 +79,7 @@ async fn learner_is_promoted_once_it_has_caught_up() {
     let second = client.member_add(["http://127.0.0.1:1"], Some(options)).await.unwrap_err();
     assert_eq!(error_message(&second), "etcdserver: too many learner members in cluster");
     set_initial_cluster(&mut cluster, 1, added.member_list());
-    start(&mut cluster, 1).await;
+    cluster.restart(1).await;
 
     let mut learner = cluster.client(1).await;
     assert!(learner.status().await.unwrap().is_learner());
@@ -106,9 +102,8 @@ async fn learner_is_promoted_once_it_has_caught_up() {
     learner.put("a", "b", None).await.unwrap();
     let again = client.member_promote(id).await.unwrap_err();
     assert_eq!(error_message(&again), "etcdserver: can only promote a learner member");
-    let local = id_of(&cluster, 0).await;
-    let output = web::read(web::send(cluster.member(0), web::empty(Method::GET, "/metrics")).await);
-    let output = output.await.2;
+    let local = cluster.id(0).await;
+    let (_, output) = web::get(cluster.member(0), "/metrics").await;
     for line in [
         format!(r#"etcd_network_known_peers{{Local="{local:x}",Remote="{local:x}"}} 1"#),
         format!(r#"etcd_network_known_peers{{Local="{local:x}",Remote="{id:x}"}} 1"#),
@@ -134,7 +129,7 @@ async fn a_change_that_endangers_the_quorum_is_refused() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let (down, up) = ((leader + 1) % 3, (leader + 2) % 3);
-    let (down_id, up_id) = (id_of(&cluster, down).await, id_of(&cluster, up).await);
+    let (down_id, up_id) = (cluster.id(down).await, cluster.id(up).await);
     cluster.stop(down).await;
     // Sent to a follower and validated by the leader, which needs a moment to notice the dead
     // member. The URL is in use, so that no earlier attempt succeeds.
@@ -172,7 +167,7 @@ async fn a_member_moves_to_other_peer_urls() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let moving = (leader + 1) % 3;
-    let id = id_of(&cluster, moving).await;
+    let id = cluster.id(moving).await;
     let url = Cluster::prepare(1, |_| {}).configs[0].listen_peer_urls[0].clone();
     let mut client = cluster.client(leader).await;
     let taken = cluster.configs[leader].listen_peer_urls.clone();
@@ -200,7 +195,7 @@ async fn a_member_whose_disk_was_wiped_is_replaced_under_load() {
     let mut cluster = Cluster::start_with(3, no_strict_checks).await;
     let wiped = (cluster.leader().await + 1) % 3;
     let via = (wiped + 1) % 3;
-    let old_id = id_of(&cluster, wiped).await;
+    let old_id = cluster.id(wiped).await;
     cluster.stop(wiped).await;
     let load = Load::start(&cluster);
     std::fs::remove_dir_all(&cluster.configs[wiped].data_dir).unwrap();
@@ -217,7 +212,7 @@ async fn a_member_whose_disk_was_wiped_is_replaced_under_load() {
     assert_ne!(new_id, old_id);
     set_initial_cluster(&mut cluster, wiped, added.member_list());
     cluster.configs[wiped].initial_cluster_existing = true;
-    start(&mut cluster, wiped).await;
+    cluster.restart(wiped).await;
     eventually("the new member has caught up", || {
         let mut client = client.clone();
         async move { client.member_promote(new_id).await.is_ok() }
@@ -241,7 +236,7 @@ async fn force_new_cluster_keeps_data_and_member_id() {
     for number in 0..3 {
         cluster.client(number).await.put(format!("k{number}"), "v", None).await.unwrap();
     }
-    let id = id_of(&cluster, 1).await;
+    let id = cluster.id(1).await;
     for number in 0..3 {
         cluster.stop(number).await;
     }
@@ -281,7 +276,7 @@ async fn invalid_joins_are_rejected_with_etcds_errors() {
     assert_eq!(error_message(&bad), "etcdserver: given member URLs are invalid");
     let same = client.member_add([member], None).await.unwrap_err();
     assert_eq!(error_message(&same), "etcdserver: Peer URLs already exists");
-    let last = client.member_remove(id_of(&cluster, 0).await).await.unwrap_err();
+    let last = client.member_remove(cluster.id(0).await).await.unwrap_err();
     assert_eq!(
         error_message(&last),
         "etcdserver: re-configuration failed due to not enough started members"

@@ -1,21 +1,15 @@
 //! etcdctl 3.4 against an in-process cluster: all `member` subcommands, `move-leader` and
 //! `--cluster`.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
-use crate::support;
-
-use support::{Cluster, eventually};
+use kijabi_harness::clients;
+use kijabi_harness::embedded::Cluster;
+use kijabi_harness::poll::{TIMEOUT, eventually};
 use tokio::process::Command;
 
 /// Runs etcdctl; standard output, or standard error if it failed.
 async fn etcdctl(endpoints: &[String], arguments: &[&str]) -> Result<String, String> {
-    let run = Command::new("etcdctl")
-        .env("ETCDCTL_API", "3")
-        .arg(format!("--endpoints={}", endpoints.join(",")))
-        .args(arguments)
-        .output();
-    let output = run.await.expect("etcdctl is installed");
+    let mut command = Command::from(clients::etcdctl(&endpoints.join(",")));
+    let output = command.args(arguments).output().await.expect("etcdctl is installed");
     if output.status.success() {
         Ok(String::from_utf8(output.stdout).unwrap())
     } else {
@@ -76,7 +70,7 @@ async fn etcdctl_adds_starts_promotes_updates_and_removes_a_member() {
     let again = etcdctl(&endpoints, &["member", "remove", &id]).await.unwrap_err();
     assert!(again.contains("member not found"), "{again}");
     let removed = cluster.members[1].take().unwrap();
-    tokio::time::timeout(support::TIMEOUT, removed.wait()).await.expect("it stops").unwrap();
+    tokio::time::timeout(TIMEOUT, removed.wait()).await.expect("it stops").unwrap();
     assert_eq!(etcdctl(&endpoints, &["put", "a", "b"]).await.unwrap().trim(), "OK");
     cluster.shutdown().await;
 }

@@ -5,10 +5,6 @@
 //! runs other sequences. On an idle machine, `KIJABI_MEMBERSHIP_LIMIT_MS=2000` also bounds the
 //! first write after each step.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
-use crate::support;
-
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -17,13 +13,15 @@ use std::time::Duration;
 use etcd_client::{Client, ConnectOptions, MemberAddOptions};
 use futures::future::join_all;
 use kijabi_common::clock;
+use kijabi_harness::clients::member_id;
+use kijabi_harness::embedded::reconfig::{Load, all_written, error_message, no_strict_checks};
+use kijabi_harness::embedded::{Cluster, Killable};
+use kijabi_harness::files::copy_directory;
+use kijabi_harness::poll::{TIMEOUT, eventually};
 use kijabi_server::{Config, Member};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use support::process::{Process, copy_directory};
-use support::reconfig::{Load, all_written, error_message, no_strict_checks};
-use support::{Cluster, TIMEOUT};
 
 /// One for each initial cluster size.
 const SEEDS: [u64; 5] = [1, 2, 3, 4, 5];
@@ -48,7 +46,7 @@ struct Node {
     is_learner: bool,
     /// It has been ready once, so it counts for the quorum unless it is a learner.
     has_served: bool,
-    process: Option<Process>,
+    process: Option<Killable>,
     /// Its disk as it was when it first stopped.
     old_disk: Option<PathBuf>,
 }
@@ -87,7 +85,7 @@ struct Scenario {
     /// The writes acknowledged to earlier loads.
     acknowledged: BTreeSet<String>,
     /// Members removed while running, which must stop by themselves.
-    removed: Vec<Process>,
+    removed: Vec<Killable>,
     history: Vec<String>,
     /// The revision of the last write after a step.
     revision: Cell<i64>,
@@ -130,13 +128,13 @@ impl Scenario {
         let configs: Vec<Config> = (0..size).map(|_| scenario.config()).collect();
         let all_members = initial_cluster(configs.iter());
         let process = |config: &Config| {
-            Process::start(Config { initial_cluster: all_members.clone(), ..config.clone() })
+            Killable::start(Config { initial_cluster: all_members.clone(), ..config.clone() })
         };
         let processes = join_all(configs.iter().map(process)).await;
         for (config, process) in configs.into_iter().zip(processes) {
             let config = Config { initial_cluster: all_members.clone(), ..config };
             let mut client = Client::connect(process.member.client_urls(), None).await.unwrap();
-            let id = client.status().await.unwrap().header().unwrap().member_id();
+            let id = member_id(&mut client).await;
             let process = Some(process);
             scenario.nodes.push(Node {
                 config,
@@ -258,7 +256,7 @@ impl Scenario {
                 let running: Vec<usize> =
                     (0..self.nodes.len()).filter(|index| self.nodes[*index].is_running()).collect();
                 let processes = self.nodes.iter_mut().filter_map(|node| node.process.take());
-                join_all(processes.map(Process::kill)).await;
+                join_all(processes.map(Killable::kill)).await;
                 self.start(&running).await;
             }
         }
@@ -269,7 +267,7 @@ impl Scenario {
     async fn settle(&self) {
         for attempt in 0..self.nodes.len() {
             let reads = || async { self.client(attempt).await.get("after", None).await.is_ok() };
-            support::eventually("a linearizable read", reads).await;
+            eventually("a linearizable read", reads).await;
         }
     }
 
@@ -312,10 +310,10 @@ impl Scenario {
         self.acknowledged.extend(self.load.take().unwrap().finish().await);
         self.settle().await;
         let processes = self.nodes.iter_mut().filter_map(|node| node.process.take());
-        join_all(processes.chain(self.removed.drain(..)).map(Process::kill)).await;
+        join_all(processes.chain(self.removed.drain(..)).map(Killable::kill)).await;
         let mut node = self.nodes.swap_remove(index);
         let config = Config { force_new_cluster: true, ..node.config.clone() };
-        (node.process, node.old_disk) = (Some(Process::start(config).await), None);
+        (node.process, node.old_disk) = (Some(Killable::start(config).await), None);
         self.nodes = vec![node];
         self.load = Some(Load::on(self.urls(), 1));
     }
@@ -343,16 +341,14 @@ impl Scenario {
 
     /// Waits until a member with this URL is listed, and returns its id.
     async fn id_at(&self, url: &str) -> u64 {
-        let deadline = clock::now() + TIMEOUT;
-        loop {
+        eventually(&format!("{url} is listed"), async || {
             let list = self.client(0).await.member_list().await.unwrap();
-            let mut members = list.members().iter();
-            if let Some(member) = members.find(|member| member.peer_urls()[0] == url) {
-                return member.id();
-            }
-            assert!(clock::now() < deadline, "{url} is not listed");
-            tokio::time::sleep(RETRY).await;
-        }
+            list.members()
+                .iter()
+                .find(|member| member.peer_urls()[0] == url)
+                .map(|member| member.id())
+        })
+        .await
     }
 
     /// Starts members concurrently, since they may need each other for a quorum.
@@ -364,7 +360,7 @@ impl Scenario {
                 node.config.initial_cluster.clone_from(&all_members);
             }
         }
-        let starting = which.iter().map(|index| Process::start(self.nodes[*index].config.clone()));
+        let starting = which.iter().map(|index| Killable::start(self.nodes[*index].config.clone()));
         let started = tokio::time::timeout(TIMEOUT, join_all(starting)).await;
         for (index, process) in which.iter().zip(started.expect("they start")) {
             self.nodes[*index].process = Some(process);

@@ -1,17 +1,13 @@
 //! The cluster stays available with members that are down, never started, or were replaced.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
-use crate::support;
-use crate::web;
-
 use std::time::Duration;
 
 use etcd_client::MemberAddOptions;
-use http::Method;
 use kijabi_common::clock;
-use support::Cluster;
-use support::reconfig::{add_and_start, id_of, list_members, no_strict_checks};
+use kijabi_harness::embedded::Cluster;
+use kijabi_harness::embedded::reconfig::{add_and_start, list_members, no_strict_checks};
+use kijabi_harness::poll::TIMEOUT;
+use kijabi_harness::web;
 
 /// A URL without a listener.
 const DEAD_URL: &str = "http://127.0.0.1:1";
@@ -27,8 +23,7 @@ async fn assert_keeps_writing(cluster: &Cluster, number: usize) {
         client.put("k", "v", None).await.unwrap();
         tokio::time::sleep(ELECTION_TIMEOUT / 10).await;
     }
-    let health = web::send(cluster.member(number), web::empty(Method::GET, "/health")).await;
-    let health = web::read(health).await.2;
+    let (_, health) = web::get(cluster.member(number), "/health").await;
     assert!(health.contains(r#""health":"true""#), "{health}");
 }
 
@@ -72,7 +67,7 @@ async fn with_one_of_four_down_another_one_is_added_and_the_leader_removed() {
     // checks.
     cluster.restart_all().await;
     let down = (cluster.leader().await + 1) % 4;
-    let down_id = id_of(&cluster, down).await;
+    let down_id = cluster.id(down).await;
     cluster.stop(down).await;
     let mut client = cluster.client((down + 1) % 4).await;
     for is_learner in [true, false] {
@@ -85,14 +80,14 @@ async fn with_one_of_four_down_another_one_is_added_and_the_leader_removed() {
     // Removing the leader succeeds at the first attempt, through a follower and through itself.
     for (remaining, through_itself) in [(2, false), (1, true)] {
         let leader = cluster.leader().await;
-        let leader_id = id_of(&cluster, leader).await;
+        let leader_id = cluster.id(leader).await;
         let other = cluster.running().into_iter().find(|number| *number != leader).unwrap();
         let mut client = cluster.client(other).await;
         let via = if through_itself { leader } else { other };
         let after = cluster.client(via).await.member_remove(leader_id).await.unwrap();
         assert_eq!(after.members().len(), remaining);
         let removed = cluster.members[leader].take().unwrap();
-        tokio::time::timeout(support::TIMEOUT, removed.wait()).await.expect("it stops").unwrap();
+        tokio::time::timeout(TIMEOUT, removed.wait()).await.expect("it stops").unwrap();
         client.put("k", "v", None).await.unwrap();
     }
     cluster.shutdown().await;
@@ -104,8 +99,8 @@ async fn grown_cluster_keeps_catch_up_entries() {
     add_and_start(&mut cluster, 0, false).await;
     let id = add_and_start(&mut cluster, 0, false).await;
     let snapshots = async |cluster: &Cluster| {
-        let output = web::send(cluster.member(0), web::empty(Method::GET, "/metrics")).await;
-        let (output, to) = (web::read(output).await.2, format!("To=\"{id:x}\""));
+        let (_, output) = web::get(cluster.member(0), "/metrics").await;
+        let to = format!("To=\"{id:x}\"");
         let sent = output.lines().find(|line| {
             line.starts_with("etcd_network_snapshot_send_success") && line.contains(&to)
         });
@@ -133,16 +128,15 @@ async fn member_votes_for_a_candidate_missing_from_its_membership() {
     cluster.stop(2).await;
     for (replaced, via) in [(1, 0), (0, 3)] {
         add_and_start(&mut cluster, 0, false).await;
-        let id = id_of(&cluster, replaced).await;
+        let id = cluster.id(replaced).await;
         cluster.client(via).await.member_remove(id).await.unwrap();
         let removed = cluster.members[replaced].take().unwrap();
-        tokio::time::timeout(support::TIMEOUT, removed.wait()).await.expect("it stops").unwrap();
+        tokio::time::timeout(TIMEOUT, removed.wait()).await.expect("it stops").unwrap();
     }
     // The voters are 2, 3 and 4, and 2 has never heard of 4.
     cluster.stop(3).await;
     let waiting = kijabi_server::Member::start(cluster.configs[2].clone());
-    let restarted =
-        tokio::time::timeout(support::TIMEOUT, waiting).await.expect("there is a leader");
+    let restarted = tokio::time::timeout(TIMEOUT, waiting).await.expect("there is a leader");
     cluster.members[2] = Some(restarted.unwrap());
     cluster.client(2).await.put("k", "w", None).await.unwrap();
     assert_eq!(cluster.client(4).await.get("k", None).await.unwrap().kvs()[0].value(), b"w");

@@ -1,29 +1,16 @@
 //! The sizes, hashes and counters that scripts and dashboards read.
 
 use etcd_client::{Client, CompactionOptions, DeleteOptions, Txn, TxnOp, WatchOptions};
-use http::Method;
+use kijabi_harness::embedded::Cluster;
+use kijabi_harness::poll::eventually;
+use kijabi_harness::web::{self, metric};
 use serde_json::json;
-
-use crate::support::{Cluster, eventually};
-use crate::web;
-
-/// The sum of a metric over its labels; `None` if it is not exported.
-async fn metric(cluster: &Cluster, number: usize, name: &str) -> Option<f64> {
-    let response = web::send(cluster.member(number), web::empty(Method::GET, "/metrics")).await;
-    let text = web::read(response).await.2;
-    let value_of = |line: &str| {
-        let (series, value) = line.rsplit_once(' ')?;
-        (series.split('{').next() == Some(name)).then(|| value.parse::<f64>().unwrap())
-    };
-    let values: Vec<f64> = text.lines().filter_map(value_of).collect();
-    (!values.is_empty()).then(|| values.iter().sum())
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn counters_and_sizes_match_etcd() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.client(0).await;
-    let value_of = async |name: &str| metric(&cluster, 0, name).await.unwrap_or_default() as u64;
+    let value_of = async |name: &str| metric(cluster.member(0), name).await;
     // JSON omits zero values, and scripts divide by these.
     let (_, status) = web::post_json(cluster.member(0), "/v3/maintenance/status", &json!({})).await;
     let bytes = |field: &str| status[field].as_str().map(|bytes| bytes.parse::<u64>().unwrap());
@@ -94,9 +81,10 @@ async fn a_revision_has_the_same_hash_before_and_after_it_is_compacted() {
 async fn peer_traffic_is_counted_in_both_directions() {
     let cluster = Cluster::start(2).await;
     let traffic = async |number: usize| {
-        let sent = metric(&cluster, number, "etcd_network_peer_sent_bytes_total").await;
-        let received = metric(&cluster, number, "etcd_network_peer_received_bytes_total").await;
-        (sent.unwrap_or_default(), received.unwrap_or_default())
+        let sent = metric(cluster.member(number), "etcd_network_peer_sent_bytes_total").await;
+        let received =
+            metric(cluster.member(number), "etcd_network_peer_received_bytes_total").await;
+        (sent, received)
     };
     // Heartbeats flow even without writes.
     for number in 0..2 {

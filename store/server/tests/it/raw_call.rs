@@ -7,12 +7,15 @@ use futures::StreamExt as _;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use kijabi_harness::poll::TIMEOUT;
 use tokio::net::TcpStream;
 
-use super::TIMEOUT;
-
 /// Sends `message` without ending the body. Returns `grpc-status` and `grpc-message`.
-pub async fn call(url: &str, headers: &[(&str, &str)], message: Vec<u8>) -> (String, String) {
+pub(crate) async fn call(
+    url: &str,
+    headers: &[(&str, &str)],
+    message: Vec<u8>,
+) -> (String, String) {
     let (address, _) = url.trim_start_matches("http://").split_once('/').unwrap();
     let stream = TcpStream::connect(address).await.unwrap();
     let handshake =

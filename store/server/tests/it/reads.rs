@@ -1,13 +1,14 @@
 //! What confirms a linearizable read, and how many messages that takes.
 
 use kijabi_common::clock;
+use kijabi_harness::clients::grpc;
+use kijabi_harness::embedded::Cluster;
+use kijabi_harness::embedded::reconfig::{add_and_start, no_strict_checks};
+use kijabi_harness::poll::eventually;
+use kijabi_harness::web::metric;
 use kijabi_proto::peer::LogId;
-use tonic::transport::Channel;
 
 use crate::cluster::peer_request;
-use crate::rejoin::metric;
-use crate::support::reconfig::{add_and_start, id_of, no_strict_checks};
-use crate::support::{Cluster, eventually};
 
 #[derive(Clone, Copy, prost::Message)]
 struct Confirmation {
@@ -40,8 +41,7 @@ async fn ask(cluster: &Cluster, sender: u64, target: usize, request: Request) ->
     let ids = [header.cluster_id(), sender, header.member_id()].map(|id| format!("{id:x}"));
     let request =
         peer_request(ids.each_ref().map(String::as_str), futures::stream::iter([request]));
-    let url = cluster.configs[target].listen_peer_urls[0].clone();
-    let channel = Channel::from_shared(url).unwrap().connect().await.unwrap();
+    let channel = grpc(&cluster.configs[target].listen_peer_urls[0]).await.channel();
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await.unwrap();
     let path = "/kijabi.peer.v1.Peer/Reads".parse().unwrap();
@@ -55,7 +55,7 @@ async fn only_a_voter_in_the_leaders_term_with_its_whole_log_confirms_its_own_re
     let learner = add_and_start(&mut cluster, 0, true).await;
     let leader = cluster.leader().await;
     let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    let (leader_id, follower_id) = (id_of(&cluster, leader).await, id_of(&cluster, follower).await);
+    let (leader_id, follower_id) = (cluster.id(leader).await, cluster.id(follower).await);
     cluster.stop(other).await;
     cluster.client(leader).await.put("k", "v", None).await.unwrap();
     let own = ask(&cluster, leader_id, follower, Request::default()).await.confirmation.unwrap();

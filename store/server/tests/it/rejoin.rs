@@ -4,16 +4,15 @@
 use std::time::Duration;
 
 use etcd_client::ConnectOptions;
-use http::Method;
 use kijabi_common::tasks;
-use kijabi_server::{Config, Member};
-
-use crate::support::process::copy_directory;
-use crate::support::reconfig::{
-    Load, add_and_start, add_config, id_of, no_strict_checks, set_initial_cluster, written,
+use kijabi_harness::embedded::Cluster;
+use kijabi_harness::embedded::reconfig::{
+    Load, add_and_start, add_config, no_strict_checks, set_initial_cluster, written,
 };
-use crate::support::{Cluster, TIMEOUT, eventually};
-use crate::web;
+use kijabi_harness::files::copy_directory;
+use kijabi_harness::poll::{TIMEOUT, eventually};
+use kijabi_harness::web::metric;
+use kijabi_server::{Config, Member};
 
 /// Makes the log compact early.
 pub(crate) fn short_log(config: &mut Config) {
@@ -29,12 +28,8 @@ pub(crate) async fn put_many(cluster: &Cluster, via: usize, count: usize) {
     }
 }
 
-pub(crate) async fn restart(cluster: &mut Cluster, number: usize) {
-    tokio::time::timeout(TIMEOUT, cluster.restart(number)).await.expect("it becomes ready");
-}
-
 async fn remove(cluster: &mut Cluster, number: usize, via: usize) {
-    let id = id_of(cluster, number).await;
+    let id = cluster.id(number).await;
     cluster.client(via).await.member_remove(id).await.unwrap();
     cluster.stop(number).await;
     std::fs::remove_dir_all(&cluster.configs[number].data_dir).unwrap();
@@ -46,12 +41,12 @@ async fn join(cluster: &mut Cluster, number: usize, via: usize) {
     let added = cluster.client(via).await.member_add(urls, None).await.unwrap();
     cluster.configs[number].initial_cluster_existing = true;
     set_initial_cluster(cluster, number, added.member_list());
-    restart(cluster, number).await;
+    cluster.restart(number).await;
 }
 
 /// Checks by a leadership transfer, which only a voter can receive.
 pub(crate) async fn assert_is_voter(cluster: &Cluster, number: usize) {
-    let id = id_of(cluster, number).await;
+    let id = cluster.id(number).await;
     eventually("it leads", || async {
         let leader = cluster.leader().await;
         leader == number || cluster.client(leader).await.move_leader(id).await.is_ok()
@@ -94,13 +89,6 @@ async fn initial_member_is_replaced_after_log_compaction() {
     replace_initial_member(short_log).await;
 }
 
-/// The sum of a member's metrics whose names start with `name`.
-pub(crate) async fn metric(member: &Member, name: &str) -> u64 {
-    let output = web::read(web::send(member, web::empty(Method::GET, "/metrics")).await).await.2;
-    let lines = output.lines().filter(|line| line.starts_with(name));
-    lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_catches_up_under_steady_writes_with_one_snapshot() {
     let mut cluster = Cluster::start_with(3, |config| {
@@ -118,7 +106,7 @@ async fn a_follower_catches_up_under_steady_writes_with_one_snapshot() {
         client.put(format!("large{number}"), vec![b'x'; 1 << 20], None).await.unwrap();
     }
     put_many(&cluster, leader, 300).await;
-    restart(&mut cluster, lagging).await;
+    cluster.restart(lagging).await;
     let acknowledged = load.finish().await;
     assert!(written(&cluster, lagging).await.is_superset(&acknowledged));
     let installed = metric(cluster.member(lagging), "etcd_network_snapshot_receive_success").await;
@@ -134,7 +122,7 @@ async fn roll_back(cluster: &mut Cluster) -> (usize, usize) {
     let (data, copy) = (cluster.configs[follower].data_dir.clone(), cluster.dir.path().join("old"));
     cluster.stop(follower).await;
     copy_directory(&data, &copy);
-    restart(cluster, follower).await;
+    cluster.restart(follower).await;
     put_many(cluster, follower, 20).await;
     cluster.stop(follower).await;
     std::fs::remove_dir_all(&data).unwrap();
@@ -178,7 +166,7 @@ async fn a_member_whose_disk_was_rolled_back_catches_up_only_with_a_confirmed_le
     let starting = tasks::spawn("test", Member::start(cluster.configs[follower].clone()));
     assert_rejects_writes(&cluster, leader).await;
     assert!(!starting.is_finished());
-    restart(&mut cluster, third).await;
+    cluster.restart(third).await;
     let started = tokio::time::timeout(TIMEOUT, starting).await.expect("it catches up");
     cluster.members[follower] = Some(started.unwrap().unwrap());
     assert_eq!(cluster.client(follower).await.get("k19", None).await.unwrap().count(), 1);
@@ -189,7 +177,7 @@ async fn a_member_whose_disk_was_rolled_back_catches_up_only_with_a_confirmed_le
 async fn a_member_whose_disk_was_rolled_back_catches_up_and_counts_again() {
     let mut cluster = Cluster::start(3).await;
     let (leader, follower) = roll_back(&mut cluster).await;
-    restart(&mut cluster, follower).await;
+    cluster.restart(follower).await;
     assert_eq!(cluster.client(follower).await.get("k19", None).await.unwrap().count(), 1);
     cluster.stop(leader).await;
     cluster.leader().await;

@@ -1,22 +1,22 @@
 //! Damaged files: a member of a larger cluster repairs itself, and a single member keeps its files.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use etcd_client::GetOptions;
-use http::{Method, StatusCode};
 use kijabi_common::{clock, rng, tasks};
+use kijabi_harness::embedded::Cluster;
+use kijabi_harness::embedded::reconfig::add_and_start;
+use kijabi_harness::files::{contents, copy_directory};
+use kijabi_harness::poll::{TIMEOUT, eventually};
+use kijabi_harness::ports::free_url;
+use kijabi_harness::web::{self, metric};
 use kijabi_server::{Config, Member};
 use tokio::time::timeout;
 
-use crate::rejoin::{assert_is_voter, assert_rejects_writes, metric, put_many, restart, short_log};
-use crate::support::process::copy_directory;
-use crate::support::reconfig::add_and_start;
-use crate::support::{Cluster, TIMEOUT, eventually};
-use crate::web;
+use crate::rejoin::{assert_is_voter, assert_rejects_writes, put_many, short_log};
 
 pub(crate) const KEYS: usize = 120;
 
@@ -55,19 +55,10 @@ pub(crate) fn small(config: &mut Config) {
     config.wal_file_bytes = 1 << 20;
 }
 
-fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let below = |path: PathBuf| match fs::read(&path) {
-        Ok(bytes) => BTreeMap::from([(path, bytes)]),
-        Err(_) if path.is_dir() => contents(&path),
-        Err(_) => BTreeMap::new(),
-    };
-    paths.flat_map(below).collect()
-}
-
 /// The largest file in use that has `part` in its path.
 pub(crate) fn file(config: &Config, part: &str) -> PathBuf {
-    let all = contents(&config.data_dir.join("member")).into_iter();
+    let dir = config.data_dir.join("member");
+    let all = contents(&dir).into_iter().map(|(path, bytes)| (dir.join(path), bytes));
     let has = |path: &Path, part| path.to_str().unwrap().contains(part);
     let matching = all.filter(|(path, _)| has(path, part) && !has(path, "checkpoint"));
     matching.max_by_key(|(_, bytes)| bytes.len()).expect(part).0
@@ -116,7 +107,7 @@ async fn one_of_three_repairs_itself_whichever_file_is_damaged() {
             put_many(&cluster, 0, 10).await;
             cluster.stop(0).await;
             damage.apply(&file(&cluster.configs[0], part));
-            restart(&mut cluster, 0).await;
+            cluster.restart(0).await;
             eventually("it has all keys", || async { keys(&cluster, 0).await == Some(KEYS) }).await;
         }
     }
@@ -173,7 +164,7 @@ async fn wiped_member_is_not_treated_as_new_on_a_lagging_peers_word() {
     let (first, second) = tokio::try_join!(first, second).unwrap();
     cluster.members = vec![None, Some(first), Some(second)];
     cluster.stop(1).await;
-    restart(&mut cluster, 0).await;
+    cluster.restart(0).await;
     lose_data_with_a_lagging_member(cluster, wipe).await;
 }
 
@@ -182,7 +173,7 @@ async fn member_waiting_for_repair_reports_it_and_changes_no_file() {
     let mut cluster = Cluster::start_with(3, small).await;
     cluster.stop(1).await;
     cluster.stop(0).await;
-    let url = kijabi_test_ports::free_url();
+    let url = free_url();
     let config = Config { listen_client_urls: vec![url.clone()], ..cluster.configs[0].clone() };
     Damage::Truncated.apply(&file(&config, ".wal"));
     let before = contents(&config.data_dir);
@@ -199,7 +190,7 @@ async fn member_waiting_for_repair_reports_it_and_changes_no_file() {
     }
     assert_rejects_writes(&cluster, 2).await;
     assert!(contents(&config.data_dir) == before, "its files have changed");
-    restart(&mut cluster, 1).await;
+    cluster.restart(1).await;
     cluster.members[0] = Some(timeout(TIMEOUT, starting).await.unwrap().unwrap());
     cluster.shutdown().await;
 }
@@ -210,7 +201,7 @@ async fn read_of_a_damaged_table_triggers_a_repair() {
     let mut cluster = Cluster::start_with(3, small).await;
     put_large(&mut cluster, 0).await;
     Damage::Flipped.apply(&file(&cluster.configs[0], ".sst"));
-    restart(&mut cluster, 0).await;
+    cluster.restart(0).await;
     cluster.stop(2).await;
     eventually("the damage is confirmed", || async {
         keys(&cluster, 0).await.is_none() && cluster.member(0).troubles().is_damaged
@@ -218,7 +209,7 @@ async fn read_of_a_damaged_table_triggers_a_repair() {
     .await;
     assert_keeps_writing(&cluster, 0).await;
     assert!(!cluster.configs[0].data_dir.join("member.damaged.1").exists());
-    restart(&mut cluster, 2).await;
+    cluster.restart(2).await;
     eventually("it has all keys", || async { keys(&cluster, 0).await == Some(KEYS) }).await;
     assert_eq!(metric(cluster.member(0), "kijabi_store_damaged_copies").await, 1);
     assert_is_voter(&cluster, 0).await;
@@ -240,7 +231,7 @@ async fn initial_member_with_a_separate_wal_is_repaired_from_the_first_entry() {
     cluster.stop(0).await;
     let log = cluster.configs[0].wal_dir.clone().unwrap();
     fs::write(log.join("0000000000000001.wal"), "").unwrap();
-    restart(&mut cluster, 0).await;
+    cluster.restart(0).await;
     assert_eq!(keys(&cluster, 0).await, Some(600));
     assert!(log.join("member.damaged.1/0000000000000001.wal").exists());
     cluster.shutdown().await;
@@ -256,10 +247,8 @@ async fn scrub_finds_and_reports_damage_in_unread_data() {
     let member = cluster.member(0);
     eventually("a scrub", || async { metric(member, "kijabi_store_scrubs_total").await > 0 }).await;
     Damage::Flipped.apply(&table);
-    eventually("it is found", || async { metric(member, "kijabi_store_damaged ").await == 1 })
-        .await;
-    let health = web::send(member, web::empty(Method::GET, "/health")).await;
-    assert_eq!(health.status(), StatusCode::SERVICE_UNAVAILABLE);
+    eventually("it is found", || async { metric(member, "kijabi_store_damaged").await == 1 }).await;
+    assert_eq!(web::get(member, "/health").await.0, 503);
     assert_eq!(cluster.client(0).await.get("k0", None).await.unwrap().count(), 1);
     cluster.shutdown().await;
 }

@@ -1,12 +1,13 @@
 //! Shutdown: what clients see, and when a member stops itself.
 
 use etcd_client::Error;
+use kijabi_harness::embedded::Cluster;
+use kijabi_harness::files::copy_directory;
+use kijabi_harness::poll::TIMEOUT;
 use kijabi_server::Member;
 use tokio::time::timeout;
 
 use crate::rejoin::put_many;
-use crate::support::process::copy_directory;
-use crate::support::{Cluster, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_end_with_unavailable_at_a_clean_stop() {

@@ -1,31 +1,16 @@
 //! TLS listeners: client verification and certificate reloading.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
-use crate::support;
-
 use std::path::Path;
 use std::time::Duration;
 
+use kijabi_harness::authority::{Authority, CertFiles, Defect, LOCAL_HOSTS, write_atomically};
+use kijabi_harness::embedded::{Cluster, mutual_tls};
 use kijabi_server::config::{TlsFiles, TlsLimits, TlsVersion};
 use kijabi_server::{Config, Member};
 use rustls::ProtocolVersion;
-use support::Cluster;
-use support::authority::{Authority, CertFiles, Defect, write_atomically};
-use support::tls_client::{Client, client_hello, raw};
 use tokio::io::AsyncReadExt as _;
 
-const LOCAL_HOSTS: &[&str] = &["127.0.0.1", "localhost"];
-
-fn files(ca: &Authority, ca_name: &str, server: &CertFiles) -> TlsFiles {
-    TlsFiles {
-        cert_file: Some(server.cert.clone()),
-        key_file: Some(server.key.clone()),
-        trusted_ca_file: Some(ca.file(ca_name)),
-        client_cert_auth: true,
-        ..TlsFiles::default()
-    }
-}
+use crate::tls_client::{Client, TlsResponse, client_hello, raw};
 
 fn config(dir: &Path) -> Config {
     Config {
@@ -35,7 +20,7 @@ fn config(dir: &Path) -> Config {
     }
 }
 
-fn assert_rejected(result: Result<support::tls_client::TlsResponse, String>, case: &str) {
+fn assert_rejected(result: Result<TlsResponse, String>, case: &str) {
     assert!(result.is_err(), "{case}: {result:?}");
 }
 
@@ -47,10 +32,10 @@ async fn clients_need_a_valid_certificate() {
     let server = ca.issue("server", 1, LOCAL_HOSTS, Defect::None);
     let crl = dir.path().join("crl");
     ca.revoke(&crl, &[13, 0xdead_beef], false);
-    let mut client_tls = files(&ca, "ca", &server);
+    let mut client_tls = mutual_tls(&ca, &server);
     client_tls.crl_file = Some(crl.clone());
     let member = Member::start(Config { client_tls, ..config(dir.path()) }).await.unwrap();
-    let (address, trusted) = (member.client_addrs()[0], ca.file("ca"));
+    let (address, trusted) = (member.client_addrs()[0], ca.file());
     let good = ca.issue("good", 10, &[], Defect::None);
     let get =
         async |pair: Option<&CertFiles>| Client::new(&trusted, pair).get(address, "/health").await;
@@ -93,17 +78,17 @@ async fn certificates_and_cas_are_reloaded_without_a_restart() {
     let live = CertFiles { cert: dir.path().join("live.crt"), key: dir.path().join("live.key") };
     let trusted = dir.path().join("trusted.crt");
     let copy =
-        |from: &Path, to: &Path| write_atomically(to, &std::fs::read_to_string(from).unwrap());
+        |from: &Path, to: &Path| write_atomically(to, std::fs::read_to_string(from).unwrap());
     copy(&first.cert, &live.cert);
     copy(&first.key, &live.key);
-    copy(&ca.file("ca"), &trusted);
-    let mut client_tls = files(&ca, "ca", &live);
+    copy(&ca.file(), &trusted);
+    let mut client_tls = mutual_tls(&ca, &live);
     client_tls.trusted_ca_file = Some(trusted.clone());
     let member = Member::start(Config { client_tls, ..config(dir.path()) }).await.unwrap();
     let address = member.client_addrs()[0];
     let (old, new) =
         (ca.issue("old", 10, &[], Defect::None), new_ca.issue("new", 10, &[], Defect::None));
-    let client = |identity: &CertFiles| Client::new(&ca.file("ca"), Some(identity));
+    let client = |identity: &CertFiles| Client::new(&ca.file(), Some(identity));
 
     let before = client(&old).get(address, "/health").await.unwrap().leaf;
     // Replace the certificate first: it does not match the key, so the old pair stays in use.
@@ -113,7 +98,7 @@ async fn certificates_and_cas_are_reloaded_without_a_restart() {
     assert_ne!(client(&old).get(address, "/health").await.unwrap().leaf, before);
 
     assert_rejected(client(&new).get(address, "/health").await, "not trusted yet");
-    copy(&new_ca.file("ca"), &trusted);
+    copy(&new_ca.file(), &trusted);
     assert_eq!(client(&new).get(address, "/health").await.unwrap().status, "HTTP/1.1 200 OK");
     assert_rejected(client(&old).get(address, "/health").await, "not trusted any more");
     std::fs::remove_file(&trusted).unwrap();
@@ -127,16 +112,16 @@ async fn versions_and_suites_are_those_of_the_settings() {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new(dir.path(), "ca");
     let server = ca.issue("server", 1, LOCAL_HOSTS, Defect::None);
-    let mut client_tls = files(&ca, "ca", &server);
+    let mut client_tls = mutual_tls(&ca, &server);
     (client_tls.trusted_ca_file, client_tls.client_cert_auth) = (None, false);
     let tls = TlsLimits { cipher_suites: vec![SUITE.into()], ..TlsLimits::default() };
     let chosen = Config { client_tls: client_tls.clone(), tls, ..config(dir.path()) };
     let member = Member::start(chosen).await.unwrap();
     let address = member.client_addrs()[0];
-    let old = Client::with_versions(&ca.file("ca"), None, &[&rustls::version::TLS12]);
+    let old = Client::with_versions(&ca.file(), None, &[&rustls::version::TLS12]);
     let response = old.get(address, "/version").await.unwrap();
     assert_eq!((response.version, response.suite.as_str()), (ProtocolVersion::TLSv1_2, SUITE));
-    let mut modern = Client::new(&ca.file("ca"), None);
+    let mut modern = Client::new(&ca.file(), None);
     for offered in [&[&b"h2"[..], b"http/1.1"][..], &[b"http/1.1"]] {
         modern.config.alpn_protocols = offered.iter().map(|name| name.to_vec()).collect();
         let response = modern.get(address, "/version").await.unwrap();
@@ -159,7 +144,7 @@ async fn versions_and_suites_are_those_of_the_settings() {
     let member = Member::start(strict).await.unwrap();
     let address = member.client_addrs()[0];
     assert_rejected(old.get(address, "/version").await, "TLS 1.2");
-    let modern = Client::new(&ca.file("ca"), None);
+    let modern = Client::new(&ca.file(), None);
     assert_eq!(modern.get(address, "/version").await.unwrap().version, ProtocolVersion::TLSv1_3);
     member.shutdown().await;
 }
@@ -170,7 +155,7 @@ async fn peers_are_checked_by_name_and_address() {
     let ca = Authority::new(dir.path(), "ca");
     let server = ca.issue("server", 1, LOCAL_HOSTS, Defect::None);
     let start = async |number: u32, change: fn(&mut TlsFiles)| {
-        let mut peer_tls = files(&ca, "ca", &server);
+        let mut peer_tls = mutual_tls(&ca, &server);
         change(&mut peer_tls);
         let config = Config {
             data_dir: dir.path().join(format!("data{number}")),
@@ -182,7 +167,7 @@ async fn peers_are_checked_by_name_and_address() {
         Member::start(config).await.unwrap()
     };
     let get = async |member: &Member, pair: &CertFiles| {
-        Client::new(&ca.file("ca"), Some(pair)).get(member.peer_addrs()[0], "/version").await
+        Client::new(&ca.file(), Some(pair)).get(member.peer_addrs()[0], "/version").await
     };
     let (plain, local, remote) = (
         ca.issue("peer", 10, &[], Defect::None),
@@ -235,7 +220,7 @@ async fn plaintext_and_silent_connections_are_closed() {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new(dir.path(), "ca");
     let server = ca.issue("server", 1, LOCAL_HOSTS, Defect::None);
-    let client_tls = files(&ca, "ca", &server);
+    let client_tls = mutual_tls(&ca, &server);
     let mut both = Config { client_tls, ..config(dir.path()) };
     both.listen_client_urls.push("http://127.0.0.1:0".into());
     let member = Member::start(both).await.unwrap();
@@ -260,7 +245,7 @@ async fn plaintext_and_silent_connections_are_closed() {
         silent.push(tokio::net::TcpStream::connect(secure).await.unwrap());
     }
     let good = ca.issue("good", 10, &[], Defect::None);
-    let response = Client::new(&ca.file("ca"), Some(&good)).get(secure, "/health").await.unwrap();
+    let response = Client::new(&ca.file(), Some(&good)).get(secure, "/health").await.unwrap();
     assert_eq!(response.status, "HTTP/1.1 200 OK");
     // The oldest was evicted.
     let mut first = silent.remove(0);
@@ -276,7 +261,7 @@ async fn unusable_files_are_reported_at_startup() {
     let (one, two) =
         (ca.issue("a", 1, LOCAL_HOSTS, Defect::None), ca.issue("b", 2, LOCAL_HOSTS, Defect::None));
     let missing = dir.path().join("missing");
-    let good = files(&ca, "ca", &one);
+    let good = mutual_tls(&ca, &one);
     for (client_tls, expected) in [
         (
             TlsFiles { cert_file: Some(missing.clone()), ..good.clone() },
@@ -331,7 +316,7 @@ async fn peers_connect_over_tls() {
         ca.issue("server", 1, LOCAL_HOSTS, Defect::ServerAuthOnly),
         ca.issue("client", 2, LOCAL_HOSTS, Defect::None),
     );
-    let mut with_files = files(&ca, "ca", &server);
+    let mut with_files = mutual_tls(&ca, &server);
     // The peer client certificate differs from the listener's.
     (with_files.client_cert_file, with_files.client_key_file) =
         (Some(identity.cert), Some(identity.key));

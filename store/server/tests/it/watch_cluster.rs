@@ -1,17 +1,15 @@
 //! Watches on a member that loses its leader, or that gets a snapshot.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
-use crate::support;
-
-use std::time::Duration;
-
 use etcd_client::{CompactionOptions, EventType, WatchOptions, WatchStream};
 use kijabi_common::tasks;
+use kijabi_harness::embedded::Cluster;
+use kijabi_harness::poll::{TIMEOUT, eventually};
+use kijabi_harness::ports::free_port;
+use kijabi_harness::request;
+use kijabi_harness::web::metric;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::watch_client::WatchClient;
-use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
-use support::{Cluster, TIMEOUT, eventually};
+use kijabi_server::Member;
 use tokio::io::{AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -30,12 +28,7 @@ async fn watch_with(
     metadata: Option<(&'static str, &str)>,
 ) -> Result<Streaming<pb::WatchResponse>, Status> {
     let mut client = WatchClient::connect(url.to_owned()).await.unwrap();
-    let create = pb::WatchCreateRequest {
-        key: vec![0].into(),
-        range_end: vec![0].into(),
-        ..Default::default()
-    };
-    let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let create = request::create(request::watch("\0", "\0", 0));
     // Keep the request stream open.
     let requests = futures::StreamExt::chain(
         futures::stream::iter([create]),
@@ -156,7 +149,7 @@ async fn cluster_with_proxies() -> (Cluster, watch::Sender<u64>) {
         let advertised = config.initial_advertise_peer_urls[0].trim_start_matches("http://");
         let (listener, isolated) =
             (TcpListener::bind(advertised).await.unwrap(), isolated.subscribe());
-        let listen_address = format!("127.0.0.1:{}", kijabi_test_ports::free_port());
+        let listen_address = format!("127.0.0.1:{}", free_port());
         config.listen_peer_urls = vec![format!("http://{listen_address}")];
         tasks::spawn("wire", async move {
             while let Ok((inbound, _)) = listener.accept().await {
@@ -164,14 +157,10 @@ async fn cluster_with_proxies() -> (Cluster, watch::Sender<u64>) {
             }
         });
     }
-    let starting = cluster.configs.iter().cloned().map(kijabi_server::Member::start);
-    let started = futures::future::join_all(starting).await;
-    cluster.members = started.into_iter().map(|member| Some(member.unwrap())).collect();
+    cluster.start_stopped(Member::start).await;
     // Member 2 must be a follower; a partitioned leader is a different test.
     if cluster.leader().await == 2 {
-        let mut client = cluster.client(2).await;
-        let transferee = cluster.client(0).await.status().await.unwrap();
-        client.move_leader(transferee.header().unwrap().member_id()).await.unwrap();
+        cluster.client(2).await.move_leader(cluster.id(0).await).await.unwrap();
     }
     (cluster, isolated)
 }
@@ -208,8 +197,7 @@ async fn watch_across_snapshot(
     let mut written = Vec::new();
     for number in 0..300 {
         if number == 20 {
-            let status = cluster.client(2).await.status().await.unwrap();
-            isolated.send_replace(status.header().unwrap().member_id());
+            isolated.send_replace(cluster.id(2).await);
         }
         let put = writer.put(format!("k{}", number % 7), format!("{number}"), None).await.unwrap();
         written.push((put.header().unwrap().revision(), format!("{number}")));
@@ -240,27 +228,15 @@ async fn watch_across_snapshot(
     .await;
     // Both sides count it only after the member has begun to serve from it.
     for (members, step) in [(&[0, 1][..], "send"), (&[2], "receive")] {
-        let (cluster, name) = (&cluster, &format!("etcd_network_snapshot_{step}_success{{"));
-        eventually(name, || async move {
-            let pages =
-                futures::future::join_all(members.iter().map(|it| metrics_of(cluster, *it)));
-            pages.await.concat().lines().any(|line| line.starts_with(name) && !line.ends_with(" 0"))
+        let name = format!("etcd_network_snapshot_{step}_success");
+        eventually(&name, async || {
+            let counts = members.iter().map(|it| metric(cluster.member(*it), &name));
+            futures::future::join_all(counts).await.iter().any(|count| *count > 0)
         })
         .await;
     }
     cluster.shutdown().await;
     ((events, compacted), written, last)
-}
-
-async fn metrics_of(cluster: &Cluster, number: usize) -> String {
-    use tokio::io::AsyncReadExt as _;
-    let address = cluster.member(number).client_addrs()[0];
-    let mut stream = TcpStream::connect(address).await.unwrap();
-    let request = "GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-    stream.write_all(request.as_bytes()).await.unwrap();
-    let mut text = String::new();
-    let _ = tokio::time::timeout(Duration::from_secs(10), stream.read_to_string(&mut text)).await;
-    text
 }
 
 #[tokio::test(flavor = "multi_thread")]

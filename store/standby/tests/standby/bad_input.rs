@@ -1,31 +1,21 @@
 //! What cannot make a standby is refused by name, and nothing is changed.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
 
+use kijabi_harness::files;
 use kijabi_server::Member;
 use kijabi_server::config::{self, Parsed};
 use kijabi_standby::State;
 
 use crate::support::*;
 
-fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut found = BTreeMap::new();
-    for entry in std::fs::read_dir(directory).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            found.extend(files(&path));
-        }
-        found.insert(path.clone(), std::fs::read(path).unwrap_or_default());
-    }
-    found
-}
-
 async fn assert_refused(standby: &Cluster, expected: &str) {
-    let before = files(standby.dir.path());
+    let dir = standby.dir.path();
+    let files = || (files::walk(dir).into_iter().collect::<BTreeSet<_>>(), files::contents(dir));
+    let before = files();
     let refusal = standby.refusal().await;
     assert!(refusal.contains(expected), "{refusal}");
-    assert!(files(standby.dir.path()) == before, "files have changed: {refusal}");
+    assert!(files() == before, "files have changed: {refusal}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -59,7 +49,7 @@ async fn a_source_that_is_itself_a_standby_or_absent_is_refused() {
         (own.clone(), "is this member itself"),
         (own.replace("http://127.0.0.1", "localhost"), "is this member itself"),
         (first.url(0).to_owned(), "is a standby itself"),
-        (kijabi_test_ports::free_url(), "refused"),
+        (kijabi_harness::ports::free_url(), "refused"),
         ("ftp://127.0.0.1:1".into(), "must start with http://"),
     ] {
         standby.options.standby.endpoints = vec![endpoint];
@@ -92,7 +82,7 @@ async fn missing_rights_at_kijabi_are_refused() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
 async fn missing_rights_at_etcd_are_refused() {
-    needs_root(&Etcd::single().await.url).await;
+    needs_root(&start_etcd().url).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

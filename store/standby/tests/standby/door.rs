@@ -2,6 +2,7 @@
 //! the sources that demand certificates.
 
 use etcd_client::{Client, GetOptions, WatchOptions};
+use kijabi_harness::web;
 use kijabi_proto::etcdserverpb::auth_client::AuthClient;
 use kijabi_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
@@ -55,7 +56,8 @@ async fn step_refusal(connection: &Connection, step: Step) -> String {
 async fn assert_closed(url: &str, reason: &str) {
     let said = refusal(&mut client(url).await).await.unwrap();
     assert!(said.contains(reason), "{said}");
-    let said = http_post(url, "/v3/kv/range", r#"{"key":"aw==","serializable":true}"#).await;
+    let range = serde_json::json!({"key": "aw==", "serializable": true});
+    let said = web::post_json(url, "/v3/kv/range", &range).await.1.to_string();
     assert!(said.contains(reason), "{said}");
     let connection = dial(url).await.unwrap();
     for step in [Step::Prepare, Step::Commit, Step::Abort, Step::Force] {
@@ -119,7 +121,7 @@ async fn a_member_closes_without_a_leader_and_before_it_serves() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
 async fn it_opens_again_when_etcd_does() {
-    let etcd = Etcd::single().await;
+    let etcd = start_etcd();
     let mut standby = Cluster::standby(1, &etcd.url).await;
     enable_auth(&mut client(&etcd.url).await).await;
     closes(standby.url(0)).await;

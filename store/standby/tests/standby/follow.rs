@@ -4,9 +4,10 @@ use etcd_client::{
     Client, CompactionOptions, DeleteOptions, GetOptions, Permission, PutOptions, Txn, TxnOp,
     WatchOptions,
 };
+use kijabi_harness::relay::Relay;
+use kijabi_harness::web;
 use kijabi_standby::State;
 
-use crate::relay::Relay;
 use crate::support::*;
 
 async fn write_all_kinds(source: &mut Client, round: &str) -> i64 {
@@ -88,17 +89,14 @@ async fn copies_and_only_reads(url: &str) {
     assert!(ours.is_learner());
     assert_eq!(ours.header().unwrap().cluster_id(), theirs.header().unwrap().cluster_id());
     assert!(ours.raft_term() <= theirs.raft_term());
-    for (path, code) in [
-        ("/health", "503"),
-        ("/readyz", "503"),
-        ("/livez", "200"),
-        ("/health?serializable=true", "200"),
-    ] {
-        let response = http_get(standby.url(0), path).await;
-        assert_eq!(response.split(' ').nth(1), Some(code), "{path}: {response}");
+    for (path, code) in
+        [("/health", 503), ("/readyz", 503), ("/livez", 200), ("/health?serializable=true", 200)]
+    {
+        let (status, body) = web::get(standby.url(0), path).await;
+        assert_eq!(status, code, "{path}: {body}");
     }
     eventually("the metrics say so", async || {
-        http_get(standby.url(0), "/metrics").await.find("\nkijabi_standby_following 1\n")
+        web::metric(standby.url(0), "kijabi_standby_following").await == 1
     })
     .await;
     standby.stop().await;
@@ -114,7 +112,7 @@ async fn a_standby_of_kijabi_has_its_data_and_only_reads() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
 async fn a_standby_of_etcd_has_its_data_and_only_reads() {
-    copies_and_only_reads(&Etcd::single().await.url).await;
+    copies_and_only_reads(&start_etcd().url).await;
 }
 
 async fn survives_cuts_and_restarts(url: &str) {
@@ -159,7 +157,7 @@ async fn three_members_resume_and_seed_again_from_kijabi() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
 async fn three_members_resume_and_seed_again_from_etcd() {
-    survives_cuts_and_restarts(&Etcd::single().await.url).await;
+    survives_cuts_and_restarts(&start_etcd().url).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -253,7 +251,7 @@ async fn users_of_kijabi_are_copied() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
 async fn users_of_etcd_are_copied() {
-    copies_users(&Etcd::single().await.url).await;
+    copies_users(&start_etcd().url).await;
 }
 
 pub(crate) async fn standby_as_root(source: &str) -> Cluster {
@@ -295,7 +293,7 @@ async fn a_new_seed_ends_the_logins_of_replaced_users_only() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
 async fn a_watcher_misses_no_deletion_at_the_compacted_revision_of_a_new_seed() {
-    let etcd = Etcd::single().await;
+    let etcd = start_etcd();
     let (mut writer, relay) = (client(&etcd.url).await, Relay::start(&etcd.url).await);
     put(&mut writer, "a", "v").await;
     let mut standby = Cluster::standby(1, &relay.url).await;
@@ -309,7 +307,7 @@ async fn a_watcher_misses_no_deletion_at_the_compacted_revision_of_a_new_seed() 
     relay.heal();
     let response = watch.message().await.unwrap().unwrap();
     let first = response.events().first().map(|it| it.kv().unwrap().mod_revision());
-    let expected = if etcd.is_before_3_6().await { (4, None) } else { (0, Some(3)) };
+    let expected = if is_before_3_6(&etcd).await { (4, None) } else { (0, Some(3)) };
     assert_eq!((response.compact_revision(), first), expected);
     standby.stop().await;
 }
@@ -336,17 +334,17 @@ async fn what_kijabi_writes_after_auth_enable_needs_a_login() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
 async fn what_etcd_writes_after_auth_enable_needs_a_login() {
-    hides_what_follows_auth_enable(&Etcd::single().await.url).await;
+    hides_what_follows_auth_enable(&start_etcd().url).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
 async fn it_leaves_no_watch_open_at_the_source() {
-    let etcd = Etcd::single().await;
+    let etcd = start_etcd();
     let (mut writer, mut standby) = (client(&etcd.url).await, Cluster::standby(1, &etcd.url).await);
     let has_streams = async |count: usize| {
         let line = format!("\netcd_debugging_mvcc_watch_stream_total {count}\n");
-        eventually(&line, async || http_get(&etcd.url, "/metrics").await.find(&line)).await
+        eventually(&line, async || web::get(&*etcd.url, "/metrics").await.1.find(&line)).await
     };
     // A watch tells the compacted revision.
     let revision = put(&mut writer, "k", "v").await;

@@ -31,7 +31,7 @@ async fn a_later_leader_asks_the_members_that_were_never_named() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
 async fn the_unnamed_members_of_etcd_are_asked() {
-    let mut etcd = Etcd::cluster(3).await;
+    let mut etcd = start_etcds(3);
     let mut standby = Cluster::standby(1, &etcd[0].url).await;
     etcd[0].kill();
     eventually("etcd serves", async || client(&etcd[1].url).await.get("k", None).await.ok()).await;

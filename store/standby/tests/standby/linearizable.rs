@@ -1,13 +1,14 @@
 //! The clients and checkers of the fault tests, through a move from the real etcd behind HAProxy.
 
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kijabi_faults::oracle::Conditions;
 use kijabi_faults::schedule::{Schedule, Step};
 use kijabi_faults::{Load, Members};
-use kijabi_test_ports::free_url;
+use kijabi_harness::ports::free_url;
+use kijabi_harness::process::Program;
 use tokio::sync::RwLock;
 
 use crate::support::*;
@@ -20,7 +21,7 @@ const UNTIL_MOVED: Step = Step::Wait(500);
 #[derive(Debug)]
 struct Balancer {
     url: String,
-    process: Child,
+    _program: Program,
     has_moved: Arc<AtomicBool>,
     _dir: tempfile::TempDir,
 }
@@ -37,18 +38,11 @@ impl Balancer {
         std::fs::write(dir.path().join("config"), config).unwrap();
         let mut haproxy = Command::new("haproxy");
         haproxy.args(["-db", "-n", "500", "-f", "config"]).current_dir(&dir);
-        let process = haproxy.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-        let balancer = Self { url, process, has_moved: Arc::default(), _dir: dir };
+        let program = Program::start(&mut haproxy, &dir.path().join("log"));
+        let balancer = Self { url, _program: program, has_moved: Arc::default(), _dir: dir };
         let serves = async || client(&balancer.url).await.get("k", None).await.ok();
         eventually("HAProxy serves", serves).await;
         balancer
-    }
-}
-
-impl Drop for Balancer {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 
@@ -101,7 +95,7 @@ impl Members for Balancer {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd 3.7, haproxy"]
 async fn a_history_through_a_move_is_linearizable() {
-    let mut etcd = Etcd::single().await;
+    let mut etcd = start_etcd();
     let mut new = Cluster::standby(1, &etcd.url).await;
     let balancer = Balancer::start(&etcd.url, new.url(0)).await;
     let has_moved = Arc::clone(&balancer.has_moved);

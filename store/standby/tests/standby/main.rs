@@ -8,7 +8,6 @@ mod force;
 mod linearizable;
 mod promote;
 mod promote_etcd;
-mod relay;
 mod rules;
 mod support;
 mod verify;

@@ -4,12 +4,16 @@ use std::time::Duration;
 
 use etcd_client::{Client, PutOptions, WatchOptions};
 use kijabi_common::tasks;
+use kijabi_harness::relay::Relay;
+use kijabi_harness::web;
 use kijabi_proto::standby::promote_request::Step;
 use kijabi_standby::State;
 use tokio::task::JoinHandle;
 
-use crate::relay::Relay;
 use crate::support::*;
+
+/// How a gRPC message begins that has only a token.
+const FENCE: [u8; 6] = [0, 0, 0, 0, 9, 9];
 
 /// Puts until one fails, and returns the acknowledged keys with their revisions.
 pub(crate) fn write_until_fenced(mut client: Client) -> JoinHandle<Vec<(String, i64)>> {
@@ -51,7 +55,7 @@ pub(crate) async fn assert_continues(
     }
     successor.lease_revoke(leases[0].0).await.unwrap();
     assert_eq!(successor.get("lock", None).await.unwrap().count(), 0);
-    assert!(http_get(url, "/readyz").await.contains(" 200 "));
+    assert_eq!(web::get(url, "/readyz").await.0, 200);
 }
 
 async fn assert_refuses_writes(cluster: &Cluster) {
@@ -262,7 +266,7 @@ async fn relayed_source() -> (Cluster, Relay, Cluster) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_compaction_just_before_the_fence_leaves_a_way_back() {
     let (mut old, relay, mut new) = relayed_source().await;
-    let (mut writer, held) = (client(old.url(0)).await, relay.hold_fence());
+    let (mut writer, held) = (client(old.url(0)).await, relay.hold(&FENCE));
     let revision = put(&mut writer, "k", "v").await;
     let (token, ()) = tokio::join!(new.fence_source(), async {
         let release = held.await.unwrap();
@@ -279,7 +283,7 @@ async fn a_compaction_just_before_the_fence_leaves_a_way_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_promotion_whose_fence_was_lost_begins_again() {
     let (mut old, relay, mut new) = relayed_source().await;
-    let held = relay.hold_fence();
+    let held = relay.hold(&FENCE);
     tokio::select! {
         _ = new.step(Step::Prepare) => panic!("the fence has passed"),
         _ = held => {}

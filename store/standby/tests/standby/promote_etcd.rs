@@ -1,6 +1,8 @@
 //! Promotion from the real etcd, which has to stop.
 
 use etcd_client::{AlarmAction, AlarmOptions, AlarmType, Client, MemberAddOptions};
+use kijabi_harness::member::Member;
+use kijabi_harness::ports::free_url;
 use kijabi_proto::standby::PromoteRequest;
 use kijabi_proto::standby::promote_request::Step;
 use kijabi_standby::State;
@@ -12,7 +14,7 @@ use crate::support::*;
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
 async fn a_move_waits_for_every_member_and_loses_nothing() {
-    let mut etcd = Etcd::cluster(3).await;
+    let mut etcd = start_etcds(3);
     let mut new = Cluster::standby(1, &etcd[0].url).await;
     let mut writer = client(&etcd[1].url).await;
     let leases = hold_leases(&mut writer).await;
@@ -36,7 +38,7 @@ async fn a_move_waits_for_every_member_and_loses_nothing() {
     .await;
     assert_continues(new.url(0), &written, leases).await;
 
-    futures::future::join_all(etcd.iter_mut().map(Etcd::start)).await;
+    Member::start_all(&mut etcd);
     let refusal = client(&etcd[0].url).await.put("k", "v", None).await.unwrap_err();
     assert!(refusal.to_string().contains("corrupt cluster"), "{refusal}");
     new.stop().await;
@@ -46,7 +48,7 @@ async fn a_move_waits_for_every_member_and_loses_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
 async fn no_renewal_at_a_stopping_etcd_comes_after_the_promotion() {
-    let etcd = Etcd::single().await;
+    let etcd = start_etcd();
     let mut holder = client(&etcd.url).await;
     let lease = holder.lease_grant(60, None).await.unwrap().id();
     let (mut keeper, mut renewals) = holder.lease_keep_alive(lease).await.unwrap();
@@ -66,7 +68,7 @@ async fn no_renewal_at_a_stopping_etcd_comes_after_the_promotion() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
 async fn an_abort_disarms_the_alarm_even_of_an_etcd_that_had_stopped() {
-    let mut etcd = Etcd::single().await;
+    let mut etcd = start_etcd();
     let mut new = Cluster::standby(1, &etcd.url).await;
     new.fence_source().await;
     new.step(Step::Abort).await.unwrap();
@@ -75,7 +77,7 @@ async fn an_abort_disarms_the_alarm_even_of_an_etcd_that_had_stopped() {
     etcd.kill();
     assert!(new.step(Step::Abort).await.unwrap_err().contains("will be lifted"));
     assert!(new.commit(token, true).await.is_err());
-    etcd.start().await;
+    etcd.restart();
     new.reaches(State::Following).await;
     put(&mut client(&etcd.url).await, "k", "2").await;
     becomes_equal(new.url(0), &etcd.url).await;
@@ -85,7 +87,7 @@ async fn an_abort_disarms_the_alarm_even_of_an_etcd_that_had_stopped() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
 async fn another_alarm_refuses_a_promotion_and_a_disarmed_one_aborts_it() {
-    let etcd = Etcd::single().await;
+    let etcd = start_etcd();
     let (mut new, mut operator) = (Cluster::standby(1, &etcd.url).await, client(&etcd.url).await);
     let mut alarm =
         async |action, member| alarm(&mut operator, action, AlarmType::Corrupt, member).await;
@@ -109,7 +111,7 @@ async fn alarm(client: &mut Client, action: AlarmAction, kind: AlarmType, member
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
 async fn an_alarm_that_arrives_after_the_abort_is_lifted() {
-    let etcd = Etcd::single().await;
+    let etcd = start_etcd();
     let (mut new, mut late) = (Cluster::standby(1, &etcd.url).await, client(&etcd.url).await);
     let token = new.fence_source().await;
     new.step(Step::Abort).await.unwrap();
@@ -122,12 +124,12 @@ async fn an_alarm_that_arrives_after_the_abort_is_lifted() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
 async fn a_full_quota_ends_a_promotion_only_where_it_undoes_the_fence() {
-    let etcd = Etcd::single().await;
+    let etcd = start_etcd();
     let (mut new, mut operator) = (Cluster::standby(1, &etcd.url).await, client(&etcd.url).await);
     let token = new.fence_source().await;
     alarm(&mut operator, AlarmAction::Activate, AlarmType::Nospace, 7).await;
     let is_undone = operator.delete("k", None).await.is_ok();
-    assert_eq!(is_undone, etcd.is_before_3_6().await);
+    assert_eq!(is_undone, is_before_3_6(&etcd).await);
     if is_undone {
         new.reaches(State::Following).await;
         assert!(new.step(Step::Prepare).await.unwrap_err().contains("NOSPACE"));
@@ -140,8 +142,8 @@ async fn a_full_quota_ends_a_promotion_only_where_it_undoes_the_fence() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
 async fn a_fence_that_checks_no_rights_needs_a_stop_command() {
-    let etcd = Etcd::single().await;
-    let (is_weak, mut anybody) = (etcd.is_before_3_6().await, client(&etcd.url).await);
+    let etcd = start_etcd();
+    let (is_weak, mut anybody) = (is_before_3_6(&etcd).await, client(&etcd.url).await);
     enable_auth(&mut anybody).await;
     let mut new = standby_as_root(&etcd.url).await;
     let refusal = new.step(Step::Prepare).await.err();
@@ -162,9 +164,9 @@ async fn a_fence_that_checks_no_rights_needs_a_stop_command() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
 async fn a_learner_is_not_waited_for() {
-    let etcd = Etcd::single().await;
+    let etcd = start_etcd();
     let learner = Some(MemberAddOptions::new().with_is_learner());
-    client(&etcd.url).await.member_add([kijabi_test_ports::free_url()], learner).await.unwrap();
+    client(&etcd.url).await.member_add([free_url()], learner).await.unwrap();
     let mut new = Cluster::standby(1, &etcd.url).await;
     assert_eq!(new.commit(new.fence_source().await, false).await, Ok(vec![etcd.url.clone()]));
     new.stop().await;
@@ -173,7 +175,7 @@ async fn a_learner_is_not_waited_for() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
 async fn an_interrupted_command_sets_no_fence() {
-    let etcd = Etcd::single().await;
+    let etcd = start_etcd();
     let mut new = Cluster::standby(1, &etcd.url).await;
     etcd.signal("STOP");
     let patience = std::time::Duration::from_secs(1);
@@ -189,7 +191,7 @@ async fn an_interrupted_command_sets_no_fence() {
 #[ignore = "needs etcd"]
 async fn an_etcd_that_stopped_unwatched_has_to_show_its_alarm_again() {
     for is_disarmed in [true, false] {
-        let mut etcd = Etcd::single().await;
+        let mut etcd = start_etcd();
         let (mut new, mut operator) =
             (Cluster::standby(1, &etcd.url).await, client(&etcd.url).await);
         let token = new.fence_source().await;
@@ -202,7 +204,7 @@ async fn an_etcd_that_stopped_unwatched_has_to_show_its_alarm_again() {
         new.start().await;
         let refusal = eventually("a refusal", async || new.commit(token, true).await.err()).await;
         assert!(refusal.contains("start etcd and run this command again"), "{refusal}");
-        etcd.start().await;
+        etcd.restart();
         if is_disarmed {
             new.reaches(State::Following).await;
         }

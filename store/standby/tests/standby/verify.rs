@@ -4,6 +4,9 @@ use std::path::Path;
 use std::process::Command;
 
 use etcd_client::CompactionOptions;
+use kijabi_harness::member::{Member, other_etcd};
+use kijabi_harness::process::succeed;
+use kijabi_harness::relay::Relay;
 use kijabi_proto::mvccpb::KeyValue;
 use kijabi_proto::standby::promote_request::Step;
 use kijabi_server::backup::{HashCheck, Import, NewMember};
@@ -11,7 +14,6 @@ use kijabi_standby::State;
 use prost::Message as _;
 
 use crate::follow::standby_as_root;
-use crate::relay::Relay;
 use crate::support::*;
 
 /// Lets the relay alter the put of revision 3, and returns why the standby has stopped.
@@ -118,23 +120,17 @@ async fn save(source: &str, directory: &Path) {
 }
 
 /// Restores what was saved, with a raised revision.
-async fn restore(etcd: &mut Etcd) {
-    restore_with(etcd, " --bump-revision=1000 --mark-compacted").await;
+fn restore(etcd: &mut Member) {
+    restore_with(etcd, "--bump-revision=1000 --mark-compacted");
 }
 
-async fn restore_with(etcd: &mut Etcd, flags: &str) {
-    let peer = etcd.peer_url.clone();
+fn restore_with(etcd: &mut Member, flags: &str) {
     etcd.kill();
     std::fs::remove_dir_all(etcd.dir.path().join("data")).unwrap();
-    let etcdutl = Path::new(&std::env::var("KIJABI_TEST_ETCD").unwrap()).with_file_name("etcdutl");
-    let line = format!(
-        "snapshot restore snapshot --data-dir=data --name=e0 --initial-cluster=e0={peer} \
-         --initial-advertise-peer-urls={peer}{flags}"
-    );
-    let restored =
-        Command::new(etcdutl).args(line.split(' ')).current_dir(&etcd.dir).output().unwrap();
-    assert!(restored.status.success(), "{restored:?}");
-    etcd.start().await;
+    let mut etcdutl = Command::new(other_etcd().unwrap().with_file_name("etcdutl"));
+    etcdutl.args(["snapshot", "restore", "snapshot"]).args(&etcd.identity);
+    succeed(etcdutl.args(flags.split_whitespace()).current_dir(&etcd.dir));
+    etcd.restart();
 }
 
 async fn put_many(url: &str, count: usize) -> i64 {
@@ -150,14 +146,14 @@ async fn put_many(url: &str, count: usize) -> i64 {
 #[ignore = "needs etcd 3.7"]
 async fn an_etcd_that_was_restored_with_a_raised_revision_stops_it() {
     for (refill, expected) in [(1, "its Raft index is"), (60, "raised to revision 1002")] {
-        let mut etcd = Etcd::single().await;
+        let mut etcd = start_etcd();
         put(&mut client(&etcd.url).await, "saved", "v").await;
         save(&etcd.url, etcd.dir.path()).await;
         put_many(&etcd.url, 20).await;
         let mut standby = Cluster::standby(1, &etcd.url).await;
         let kept = dump(standby.url(0)).await;
         standby.stop().await;
-        restore(&mut etcd).await;
+        restore(&mut etcd);
         put_many(&etcd.url, refill).await;
         standby.start().await;
         let reason = standby.reaches(State::Stopped).await;
@@ -170,11 +166,11 @@ async fn an_etcd_that_was_restored_with_a_raised_revision_stops_it() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd 3.7"]
 async fn an_etcd_that_was_restored_twice_before_is_followed() {
-    let mut etcd = Etcd::single().await;
+    let mut etcd = start_etcd();
     for _ in 0..2 {
         put_many(&etcd.url, 2).await;
         save(&etcd.url, etcd.dir.path()).await;
-        restore(&mut etcd).await;
+        restore(&mut etcd);
     }
     let mut standby = Cluster::standby(1, &etcd.url).await;
     standby.stop().await;
@@ -197,8 +193,8 @@ async fn a_restored_kijabi_is_followed_only_by_a_later_standby() {
         let mut standby = Cluster::standby(1, source.url(0)).await;
         let kept = dump(standby.url(0)).await;
         tokio::join!(standby.stop(), source.stop());
-        let config = &mut source.configs[0];
-        config.data_dir = source.dir.path().join("restored");
+        source.configs[0].data_dir = source.dir.path().join("restored");
+        let config = &source.configs[0];
         let member = NewMember {
             name: config.name.clone(),
             initial_cluster: config.initial_cluster.clone(),
@@ -231,7 +227,7 @@ async fn an_etcd_that_was_restored_without_a_trace_stops_it() {
         ("saved", "it lacks the change of \"saved\" after revision 2"),
         ("many", "its revision 3 is not the copy's"),
     ] {
-        let mut etcd = Etcd::single().await;
+        let mut etcd = start_etcd();
         let mut writer = client(&etcd.url).await;
         put(&mut writer, "saved", "old").await;
         if lost != "many" {
@@ -244,7 +240,7 @@ async fn an_etcd_that_was_restored_without_a_trace_stops_it() {
         let mut standby = Cluster::standby(1, &etcd.url).await;
         let kept = dump(standby.url(0)).await;
         standby.stop().await;
-        restore_with(&mut etcd, "").await;
+        restore_with(&mut etcd, "");
         let (revision, physical) = (put_many(&etcd.url, 60).await, CompactionOptions::new());
         client(&etcd.url).await.compact(revision, Some(physical.with_physical())).await.unwrap();
         standby.start().await;
@@ -258,14 +254,14 @@ async fn an_etcd_that_was_restored_without_a_trace_stops_it() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd 3.7"]
 async fn the_users_of_a_restored_etcd_are_not_copied() {
-    let mut etcd = Etcd::single().await;
+    let mut etcd = start_etcd();
     save(&etcd.url, etcd.dir.path()).await;
     let mut writer = client(&etcd.url).await;
     put(&mut writer, "secret", "v").await;
     enable_auth(&mut writer).await;
     let mut standby = standby_as_root(&etcd.url).await;
     standby.stop().await;
-    restore(&mut etcd).await;
+    restore(&mut etcd);
     put_many(&etcd.url, 60).await;
     standby.start().await;
     let reason = standby.reaches(State::Stopped).await;

@@ -1,30 +1,20 @@
-//! In-process clusters for the crate's tests: `mod support;`.
-//!
-//! `Member::start` returns only once there is a leader, so the members of a new cluster start
-//! concurrently.
-#![allow(dead_code, reason = "each test uses what it needs")]
-#![allow(unreachable_pub, reason = "it is a module of several tests")]
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
-pub(crate) mod authority;
-pub(crate) mod process;
-pub(crate) mod raw;
-pub(crate) mod reconfig;
-pub(crate) mod tls_client;
-
-use std::time::Duration;
+//! A cluster in the test's own process.
 
 use etcd_client::Client;
-use kijabi_common::clock;
-use kijabi_server::{Config, Member};
+use futures::future::join_all;
+use kijabi_server::{Config, Member, StartError};
 
-/// Timeout for anything that must eventually happen.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::clients::member_id;
+use crate::poll::{TIMEOUT, eventually};
+use crate::ports::free_url;
 
 /// Members that can be stopped and restarted individually.
 pub struct Cluster {
+    /// What each member starts with next.
     pub configs: Vec<Config>,
+    /// `None` for a member that is stopped.
     pub members: Vec<Option<Member>>,
+    /// Has the members' data.
     pub dir: tempfile::TempDir,
 }
 
@@ -37,16 +27,14 @@ impl Cluster {
     /// Starts a new cluster with adjusted settings.
     pub async fn start_with(size: usize, adjust: impl Fn(&mut Config)) -> Self {
         let mut cluster = Self::prepare(size, adjust);
-        let starting = cluster.configs.iter().cloned().map(Member::start);
-        let started = futures::future::join_all(starting).await;
-        cluster.members = started.into_iter().map(|member| Some(member.unwrap())).collect();
+        cluster.start_stopped(Member::start).await;
         cluster
     }
 
     /// Configures a new cluster without starting it.
     pub fn prepare(size: usize, adjust: impl Fn(&mut Config)) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let urls: Vec<String> = (0..size).map(|_| kijabi_test_ports::free_url()).collect();
+        let urls: Vec<String> = (0..size).map(|_| free_url()).collect();
         let pairs: Vec<String> =
             urls.iter().enumerate().map(|(number, url)| format!("m{number}={url}")).collect();
         let config = |(number, url): (usize, &String)| {
@@ -76,6 +64,24 @@ impl Cluster {
         Client::connect(self.member(number).client_urls(), None).await.unwrap()
     }
 
+    /// The id of a running member.
+    pub async fn id(&self, number: usize) -> u64 {
+        member_id(&mut self.client(number).await).await
+    }
+
+    /// Starts all stopped members together, because a start returns only once there is a leader.
+    pub async fn start_stopped<F>(&mut self, start: impl Fn(Config) -> F)
+    where
+        F: Future<Output = Result<Member, StartError>>,
+    {
+        let stopped = self.members.iter_mut().zip(&self.configs).filter(|(it, _)| it.is_none());
+        let starts = stopped.map(|(member, config)| {
+            let starting = start(config.clone());
+            async move { *member = Some(starting.await.unwrap()) }
+        });
+        join_all(starts).await;
+    }
+
     /// Stops a member gracefully.
     pub async fn stop(&mut self, number: usize) {
         if let Some(member) = self.members[number].take() {
@@ -83,18 +89,18 @@ impl Cluster {
         }
     }
 
-    /// Starts a member that was stopped.
+    /// Starts a member that does not run, and waits until it serves.
     pub async fn restart(&mut self, number: usize) {
-        let config = self.configs[number].clone();
-        self.members[number] = Some(Member::start(config).await.unwrap());
+        let starting = tokio::time::timeout(TIMEOUT, Member::start(self.configs[number].clone()));
+        self.members[number] = Some(starting.await.expect("it becomes ready").unwrap());
     }
 
-    /// Stops all members and starts them again.
+    /// Stops the running members and starts them again.
     pub async fn restart_all(&mut self) {
         let running = self.running();
         self.stop_all().await;
         let starting = running.iter().map(|number| Member::start(self.configs[*number].clone()));
-        let started = futures::future::join_all(starting).await;
+        let started = join_all(starting).await;
         for (number, member) in running.into_iter().zip(started) {
             self.members[number] = Some(member.unwrap());
         }
@@ -107,8 +113,7 @@ impl Cluster {
 
     /// Waits until the running members agree on a leader, and returns its number.
     pub async fn leader(&self) -> usize {
-        let deadline = clock::now() + TIMEOUT;
-        loop {
+        eventually("a leader", async || {
             let mut ids = Vec::new();
             let mut leaders = Vec::new();
             for number in self.running() {
@@ -117,34 +122,21 @@ impl Cluster {
                 leaders.push(status.leader());
             }
             let agreed = leaders.iter().all(|leader| *leader == leaders[0]);
-            if agreed && let Some((_, number)) = ids.iter().find(|(id, _)| *id == leaders[0]) {
-                return *number;
-            }
-            assert!(clock::now() < deadline, "no leader: {leaders:?}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+            let leader = ids.iter().find(|(id, _)| agreed && *id == leaders[0]);
+            leader.map(|(_, number)| *number).ok_or_else(|| format!("{leaders:?}"))
+        })
+        .await
     }
 
-    /// Stops all members.
+    /// Stops all members, and removes their data.
     pub async fn shutdown(mut self) {
         self.stop_all().await;
     }
 
-    async fn stop_all(&mut self) {
+    /// Stops all members, and keeps their data.
+    pub async fn stop_all(&mut self) {
         let members = self.members.iter_mut().filter_map(Option::take);
         let stopping = members.map(|member| async move { member.shutdown().await });
-        futures::future::join_all(stopping).await;
-    }
-}
-
-/// Waits until `condition` holds.
-pub async fn eventually<F: Future<Output = bool>>(
-    description: &str,
-    mut condition: impl FnMut() -> F,
-) {
-    let deadline = clock::now() + TIMEOUT;
-    while !condition().await {
-        assert!(clock::now() < deadline, "in vain: {description}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        join_all(stopping).await;
     }
 }

@@ -1,13 +1,12 @@
-//! In-process members that can be killed, and copies of their disks.
-
-use std::path::Path;
+//! In-process members that can be killed.
 
 use kijabi_common::tasks;
 use kijabi_server::{Config, Member};
 use tokio::runtime::{Builder, Runtime};
 
 /// A member on its own runtime, so that dropping the runtime simulates a kill.
-pub struct Process {
+pub struct Killable {
+    /// The running member.
     pub member: Member,
     guard: RuntimeGuard,
 }
@@ -23,9 +22,8 @@ impl Drop for RuntimeGuard {
     }
 }
 
-// === impl Process ===
-
-impl Process {
+impl Killable {
+    /// Starts it, and waits until it serves.
     pub async fn start(config: Config) -> Self {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let starting = runtime.spawn(Member::start(config));
@@ -49,6 +47,7 @@ impl Process {
         ending.await.unwrap()
     }
 
+    /// Stops it gracefully.
     pub async fn stop(self) {
         self.finish_with(async |member: &Member| member.shutdown().await).await;
     }
@@ -57,10 +56,4 @@ impl Process {
     pub async fn kill(self) {
         self.finish_with(async |_: &Member| ()).await;
     }
-}
-
-/// Copies the data directory of a stopped member.
-pub fn copy_directory(from: &Path, to: &Path) {
-    let mut command = std::process::Command::new("cp");
-    assert!(command.arg("-a").arg(from).arg(to).status().unwrap().success());
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use etcd_client::{Client, GetOptions, MemberAddOptions};
 use kijabi_common::tasks;
-use kijabi_server::{Config, Member};
+use kijabi_server::Config;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
@@ -19,16 +19,12 @@ pub fn no_strict_checks(config: &mut Config) {
     config.strict_reconfig_check = false;
 }
 
+/// What the member said, without the status code.
 pub fn error_message(error: &etcd_client::Error) -> String {
     match error {
         etcd_client::Error::GRpcStatus(status) => status.message().to_owned(),
         other => other.to_string(),
     }
-}
-
-pub async fn id_of(cluster: &Cluster, number: usize) -> u64 {
-    let status = cluster.client(number).await.status().await.unwrap();
-    status.header().unwrap().member_id()
 }
 
 /// Adds a member through `via` and starts it, as the last member of `cluster`.
@@ -44,7 +40,7 @@ pub async fn add_and_start(cluster: &mut Cluster, via: usize, learner: bool) -> 
     assert_eq!(member.is_learner(), learner);
     let id = member.id();
     set_initial_cluster(cluster, number, added.member_list());
-    start(cluster, number).await;
+    cluster.restart(number).await;
     id
 }
 
@@ -72,11 +68,6 @@ pub fn set_initial_cluster(cluster: &mut Cluster, number: usize, members: &[etcd
         format!("{name}={}", member.peer_urls()[0])
     });
     cluster.configs[number].initial_cluster = pairs.collect::<Vec<_>>().join(",");
-}
-
-pub async fn start(cluster: &mut Cluster, number: usize) {
-    let member = Member::start(cluster.configs[number].clone()).await.unwrap();
-    cluster.members[number] = Some(member);
 }
 
 /// Each member's id, and whether it is a learner.
@@ -117,6 +108,7 @@ impl Load {
         self.set_urls(urls(cluster));
     }
 
+    /// Points the clients at these URLs.
     pub fn set_urls(&self, urls: Vec<String>) {
         *self.urls.lock() = urls;
     }

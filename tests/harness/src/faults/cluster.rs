@@ -7,19 +7,18 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_common::clock;
 use kijabi_faults::client::{self, Client, connect};
 use kijabi_faults::oracle::Conditions;
-use kijabi_test_ports::free_port;
 use tempfile::TempDir;
 
 use super::host::{self, Host, names};
 use super::proxy::{self, Links};
+use crate::poll::{TIMEOUT, eventually};
+use crate::ports::free_port;
 use crate::process::{self, kijabi};
+use crate::request;
 
 const CONNECT_LIMIT: Duration = Duration::from_millis(500);
-const START_LIMIT: Duration = Duration::from_secs(60);
-const INTERVAL: Duration = Duration::from_millis(50);
 
 /// The implementation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -312,12 +311,9 @@ impl Cluster {
     }
 
     /// Asks a member to end and waits until it has.
-    ///
-    /// # Panics
-    /// If it does not.
     pub fn end(&mut self, member: usize) {
         if let Some(mut process) = self.slots[member].process.take() {
-            process.wait(START_LIMIT);
+            process.wait(TIMEOUT);
         }
         self.links.set_ended(member, true);
     }
@@ -371,29 +367,20 @@ impl Cluster {
     }
 
     /// Waits until a linearizable read succeeds at each member.
-    ///
-    /// # Panics
-    /// If that takes too long.
     pub async fn wait_until_served(&self) {
-        let deadline = clock::now() + START_LIMIT;
         for member in 0..self.size() {
-            while !self.serves(member).await {
-                let log = || self.output(member);
-                assert!(clock::now() < deadline, "member {member} does not serve: {}", log());
-                tokio::time::sleep(INTERVAL).await;
-            }
+            let serves =
+                async || self.serves(member).await.then_some(()).ok_or_else(|| self.output(member));
+            eventually(&format!("member {member} serves"), serves).await;
         }
     }
 
     /// Whether a linearizable read succeeds at `member`.
     pub async fn serves(&self, member: usize) -> bool {
         let Some(client) = self.connect(member).await else { return false };
-        let read = kijabi_proto::etcdserverpb::RangeRequest {
-            key: bytes::Bytes::from_static(b"health"),
-            ..Default::default()
-        };
         let mut kv = client.kv();
-        matches!(tokio::time::timeout(CONNECT_LIMIT * 4, kv.range(read)).await, Ok(Ok(_)))
+        let read = kv.range(request::get("health"));
+        matches!(tokio::time::timeout(CONNECT_LIMIT * 4, read).await, Ok(Ok(_)))
     }
 
     /// The end of what a member has printed.

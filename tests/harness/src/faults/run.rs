@@ -11,7 +11,7 @@ use kijabi_faults::{Load, Outcome, Report};
 use tokio::sync::RwLock;
 
 use super::cluster::{Cluster, Program};
-use crate::etcd::other_etcd;
+use crate::member::other_etcd;
 use crate::process::{self, kijabi};
 
 /// A run of [`Schedule::rapid`] under full load.

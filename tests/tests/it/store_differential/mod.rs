@@ -12,13 +12,12 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use kijabi_faults::client::Client;
-use kijabi_proto::etcdserverpb as pb;
+use kijabi_harness::member::{Kind, Member, other_etcd};
 use kijabi_proto::etcdserverpb::ResponseHeader;
 use kijabi_proto::etcdserverpb::response_op::Response as Op;
 use kijabi_proto::v3electionpb::election_client::ElectionClient;
 use kijabi_proto::v3lockpb::lock_client::LockClient;
-use kijabi_proto::{v3electionpb as election, v3lockpb as lock};
-use kijabi_tests::etcd::{Kind, Member, other_etcd};
+use kijabi_proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
 use tonic::{Response, Status};
 
 use cases::{Call, Case, WatchStep};
@@ -42,7 +41,7 @@ async fn our_member_answers_as_etcd_3_7_does() {
 
 async fn compare() {
     let (mut ours, mut theirs) = (Member::start(Kind::Ours), Member::start(Kind::Debians));
-    let (our_client, their_client) = (ours.client().await, theirs.client().await);
+    let (our_client, their_client) = (ours.grpc().await, theirs.grpc().await);
     let cases = cases::all(other_etcd().is_some());
     let odd = cases.iter().filter(|case| case.odd).count();
     assert!(cases.len() >= CASES_MIN && 2 * odd >= cases.len(), "{odd} odd of {}", cases.len());

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kijabi_tests::process::succeed;
+use kijabi_harness::process::succeed;
 
 use super::calls::{CALLS, NEWER};
 use super::program;

@@ -1,6 +1,5 @@
 //! etcdctl against etcd and against our member: what it prints and how it exits must be the same, but
 //! for ids. Both are Debian's 3.4, or what `KIJABI_TEST_ETCD` and `KIJABI_TEST_ETCDCTL` name.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 mod calls;
 mod checks;
@@ -10,13 +9,12 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use kijabi_tests::etcd::{Kind, Member, other_etcd};
-use kijabi_tests::poll;
-use kijabi_tests::process::{Program, succeed};
-
-use calls::{CALLS, Call, NEWER};
+use kijabi_harness::member::{Kind, Member, other_etcd};
+use kijabi_harness::poll;
+use kijabi_harness::process::{Program, succeed};
 
 use crate::store_proxy::Proxy;
+use calls::{CALLS, Call, NEWER};
 
 /// The answer of one call: exit code, output, errors, with what may differ masked.
 fn answer(endpoint: &str, call: &Call) -> String {
@@ -90,8 +88,7 @@ fn etcdctl_sees_no_difference() {
     let mut differences = Vec::new();
     let newer = if other_etcd().is_some() { NEWER } else { &[] };
     for call in CALLS.iter().chain(newer) {
-        let (our_answer, their_answer) =
-            (answer(&ours.endpoint(), call), answer(&theirs.endpoint(), call));
+        let (our_answer, their_answer) = (answer(&ours.url, call), answer(&theirs.url, call));
         if our_answer != their_answer {
             let arguments = call.arguments;
             differences.push(format!(
@@ -108,14 +105,13 @@ fn etcdctl_sees_no_difference() {
 fn etcdctl_sees_no_proxy() {
     let (plain, proxied) = (Member::start(Kind::Ours), Member::start(Kind::Ours));
     let flags = ["--advertise-client-url="];
-    let proxy = Proxy::start("grpc-proxy", &proxied.endpoint(), &flags);
+    let proxy = Proxy::start("grpc-proxy", &proxied.url, &flags);
     let proxy = format!("http://{}", proxy.address());
     let mut differences = Vec::new();
     for call in CALLS {
         // The member's own URL is the endpoint in one case only.
-        let direct =
-            answer(&plain.endpoint(), call).replace("ClientURL ENDPOINT", "ClientURL http");
-        let through = answer(&proxy, call).replace(&proxied.endpoint(), "ENDPOINT");
+        let direct = answer(&plain.url, call).replace("ClientURL ENDPOINT", "ClientURL http");
+        let through = answer(&proxy, call).replace(&proxied.url, "ENDPOINT");
         if direct != through {
             let arguments = call.arguments;
             differences.push(format!(
@@ -128,12 +124,7 @@ fn etcdctl_sees_no_proxy() {
 
 /// etcdctl itself.
 fn program() -> Command {
-    if let Some(other) = std::env::var_os("KIJABI_TEST_ETCDCTL") {
-        return Command::new(other);
-    }
-    let mut command = Command::new("etcdctl");
-    command.env("ETCDCTL_API", "3");
-    command
+    Command::new(std::env::var_os("KIJABI_TEST_ETCDCTL").unwrap_or("etcdctl".into()))
 }
 
 /// etcdctl at `endpoint`, to run until the test is done with it.
@@ -143,48 +134,40 @@ fn etcdctl(endpoint: &str, arguments: &[&str]) -> Command {
     command
 }
 
-/// Waits until a running etcdctl has printed what is wanted.
-fn printed(program: &Program, what: &str) {
-    poll::eventually(what, Duration::from_secs(30), || {
-        let output = program.output();
-        if output.contains(what) { Ok(()) } else { Err(output) }
-    });
-}
-
 #[test]
 #[ignore = "needs etcd 3.4"]
 fn etcdctl_holds_leases_locks_and_offices() {
     let member = Member::start(Kind::Ours);
-    let endpoint = member.endpoint();
+    let endpoint = member.url.clone();
     let run = |arguments: &[&str]| succeed(&mut etcdctl(&endpoint, arguments));
     let start = |name: &str, arguments: &[&str]| {
-        Program::start(&mut etcdctl(&endpoint, arguments), &member.folder().join(name))
+        Program::start(&mut etcdctl(&endpoint, arguments), &member.dir.path().join(name))
     };
     let granted = run(&["lease", "grant", "2"]);
     let lease = granted.split(' ').nth(1).unwrap().to_owned();
     let renewing = start("renewing", &["lease", "keep-alive", &lease]);
-    printed(&renewing, &format!("lease {lease} keepalived with TTL(2)"));
+    renewing.wait_for(&format!("lease {lease} keepalived with TTL(2)"));
 
     let holder = start("holder", &["lock", "mutex"]);
-    printed(&holder, "mutex/");
+    holder.wait_for("mutex/");
     let waiter = start("waiter", &["lock", "mutex"]);
-    poll::eventually("two in the queue", Duration::from_secs(20), || {
+    poll::blocking("two in the queue", Duration::from_secs(20), || {
         let keys = run(&["get", "--prefix", "mutex/", "--keys-only"]);
         let count = keys.lines().filter(|line| !line.is_empty()).count();
         if count == 2 { Ok(()) } else { Err(keys) }
     });
     assert!(waiter.output().is_empty(), "two hold one lock");
     holder.signal("TERM");
-    printed(&waiter, "mutex/");
+    waiter.wait_for("mutex/");
 
     let leading = start("leading", &["elect", "office", "first"]);
-    printed(&leading, "first");
+    leading.wait_for("first");
     let following = start("following", &["elect", "office", "second"]);
     let observing = start("observing", &["elect", "-l", "office"]);
-    printed(&observing, "first");
+    observing.wait_for("first");
     leading.signal("TERM");
-    printed(&following, "second");
-    printed(&observing, "second");
+    following.wait_for("second");
+    observing.wait_for("second");
     // The lease was renewed all the while.
     assert!(run(&["lease", "timetolive", &lease]).contains("remaining"));
     assert!(run(&["lease", "timetolive", &lease]).contains("granted with TTL(2s)"));
@@ -198,20 +181,20 @@ fn etcdctl_mirrors_into_debians_etcd_and_back() {
         let prefix = if std::ptr::eq(from, &raw const ours) { "there/" } else { "back/" };
         let put = |key: &str| {
             let key = format!("{prefix}{key}");
-            succeed(&mut etcdctl(&from.endpoint(), &["put", &key, "x"]));
+            succeed(&mut etcdctl(&from.url, &["put", &key, "x"]));
         };
         for at in 0..5 {
             put(&format!("early{at}"));
         }
-        let target = to.endpoint();
+        let target = to.url.clone();
         let target = target.trim_start_matches("http://");
         let arguments = ["make-mirror", "--prefix", prefix, target];
-        let mut command = etcdctl(&from.endpoint(), &arguments);
-        let _mirror = Program::start(&mut command, &from.folder().join("mirror"));
+        let mut command = etcdctl(&from.url, &arguments);
+        let _mirror = Program::start(&mut command, &from.dir.path().join("mirror"));
         let arrived = |count: usize| {
-            poll::eventually("the mirror", Duration::from_secs(30), || {
+            poll::blocking("the mirror", Duration::from_secs(30), || {
                 let get = ["get", "--prefix", prefix, "--keys-only"];
-                let keys = succeed(&mut etcdctl(&to.endpoint(), &get));
+                let keys = succeed(&mut etcdctl(&to.url, &get));
                 let found = keys.lines().filter(|line| !line.is_empty()).count();
                 if found == count { Ok(()) } else { Err(keys) }
             });
@@ -226,18 +209,18 @@ fn etcdctl_mirrors_into_debians_etcd_and_back() {
 #[ignore = "needs etcd 3.4"]
 fn etcdctl_watches_interactively() {
     let member = Member::start(Kind::Ours);
-    let mut child = etcdctl(&member.endpoint(), &["watch", "-i"])
+    let mut child = etcdctl(&member.url, &["watch", "-i"])
         .stdin(Stdio::piped())
-        .stdout(std::fs::File::create(member.folder().join("out")).unwrap())
+        .stdout(std::fs::File::create(member.dir.path().join("out")).unwrap())
         .spawn()
         .unwrap();
     let mut input = child.stdin.take().unwrap();
     input.write_all(b"watch one\nwatch t1 t9\n").unwrap();
-    let output = || std::fs::read_to_string(member.folder().join("out")).unwrap();
-    let put = |key: &str| succeed(&mut etcdctl(&member.endpoint(), &["put", key, "x"]));
+    let output = || std::fs::read_to_string(member.dir.path().join("out")).unwrap();
+    let put = |key: &str| succeed(&mut etcdctl(&member.url, &["put", key, "x"]));
     // Until both watches are there nothing is seen of a put: put until it is.
     for key in ["one", "t5"] {
-        poll::eventually("an event", Duration::from_secs(30), || {
+        poll::blocking("an event", Duration::from_secs(30), || {
             put(key);
             if output().contains(&format!("PUT\n{key}\nx\n")) { Ok(()) } else { Err(output()) }
         });
@@ -251,15 +234,15 @@ fn etcdctl_watches_interactively() {
 fn etcdctl_watches_the_past_and_the_present() {
     let member = Member::start(Kind::Ours);
     let put = |key: &str, value: &str| {
-        succeed(&mut etcdctl(&member.endpoint(), &["put", key, value]));
+        succeed(&mut etcdctl(&member.url, &["put", key, value]));
     };
     put("a", "1");
     let watched = ["watch", "--prefix", "a", "--rev=1", "--prev-kv"];
-    let mut command = etcdctl(&member.endpoint(), &watched);
-    let watch = Program::start(&mut command, &member.folder().join("watch"));
+    let mut command = etcdctl(&member.url, &watched);
+    let watch = Program::start(&mut command, &member.dir.path().join("watch"));
     let limit = Duration::from_secs(20);
     let wait_for = |expected: &str| {
-        poll::eventually("the watch's output", limit, || {
+        poll::blocking("the watch's output", limit, || {
             let output = watch.output();
             if output == expected { Ok(()) } else { Err(output) }
         });

@@ -5,11 +5,13 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use kijabi_common::tasks::{self, Shutdown};
+use kijabi_harness::ports::free_url;
+use kijabi_harness::relay::Relay;
 use kijabi_kinds::catalogue;
 
 use super::*;
 use crate::backend::storage::{Cas, Key};
-use crate::testing::{Etcd, Gate};
+use crate::testing::{connect, start_etcd};
 
 fn key(name: &str) -> Key {
     Key::object("configmaps", "g", name).unwrap()
@@ -56,14 +58,14 @@ async fn until_fresh(cache: &WatchCache, revision: Revision) {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn a_broken_connection_is_made_up_for_without_the_watchers_noticing() {
-    let etcd = Etcd::start().await;
-    let gate = Gate::start(etcd.endpoint()).await;
-    let (direct, shutdown) = (etcd.client(), Shutdown::new());
-    let cache = started(gate.client(), &shutdown).await;
+    let etcd = start_etcd();
+    let relay = Relay::start(&etcd.url).await;
+    let (direct, shutdown) = (connect(&etcd.url), Shutdown::new());
+    let cache = started(connect(&relay.url), &shutdown).await;
     let mut watcher = cache.watch(Start::Now, Selection::default()).unwrap();
-    gate.set_open(false);
+    relay.cut();
     let revision = write(&direct, "a").await;
-    gate.set_open(true);
+    relay.heal();
     until_fresh(&cache, revision).await;
     let WatchItem::Events(events) = next(&mut watcher).await else { panic!("no event") };
     assert_eq!((events.len(), events[0].kind), (1, EventKind::Added));
@@ -75,8 +77,8 @@ async fn a_broken_connection_is_made_up_for_without_the_watchers_noticing() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn a_quiet_cache_learns_of_revisions_elsewhere_once_the_store_can_be_asked() {
-    let etcd = Etcd::start().await;
-    let (client, shutdown) = (etcd.client(), Shutdown::new());
+    let etcd = start_etcd();
+    let (client, shutdown) = (connect(&etcd.url), Shutdown::new());
     let supports_progress = Arc::new(AtomicBool::new(false));
     let cache = started_asking(client.clone(), &shutdown, supports_progress.clone()).await;
     // One change of its own: after that the feed waits.
@@ -95,17 +97,17 @@ async fn a_quiet_cache_learns_of_revisions_elsewhere_once_the_store_can_be_asked
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn a_gap_that_is_compacted_away_fills_the_cache_anew_and_ends_its_watchers() {
-    let etcd = Etcd::start().await;
-    let gate = Gate::start(etcd.endpoint()).await;
-    let (direct, shutdown) = (etcd.client(), Shutdown::new());
+    let etcd = start_etcd();
+    let relay = Relay::start(&etcd.url).await;
+    let (direct, shutdown) = (connect(&etcd.url), Shutdown::new());
     let first = write(&direct, "a").await;
-    let cache = started(gate.client(), &shutdown).await;
+    let cache = started(connect(&relay.url), &shutdown).await;
     let mut watcher = cache.watch(Start::Now, Selection::default()).unwrap();
-    gate.set_open(false);
+    relay.cut();
     direct.delete(&key("a"), first).await.unwrap();
     let last = write(&direct, "b").await;
     direct.compact(last).await.unwrap();
-    gate.set_open(true);
+    relay.heal();
     until_fresh(&cache, last).await;
     assert!(matches!(next(&mut watcher).await, WatchItem::Ended));
     let names: Vec<_> = cache.snapshot(&Selection::default()).unwrap().entries;
@@ -121,8 +123,7 @@ async fn a_gap_that_is_compacted_away_fills_the_cache_anew_and_ends_its_watchers
 
 #[tokio::test]
 async fn a_cache_that_cannot_fill_says_so() {
-    let client =
-        Client::connect(&[kijabi_test_ports::free_url()], &Default::default(), &[]).unwrap();
+    let client = connect(&free_url());
     let config_maps = catalogue::lookup("", "v1", "configmaps").unwrap().into();
     let cache = WatchCache::new(config_maps, client, Arc::new(AtomicBool::new(true))).unwrap();
     let error = cache.wait_fresh(Revision(0)).await.unwrap_err();
@@ -132,9 +133,9 @@ async fn a_cache_that_cannot_fill_says_so() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn a_watch_of_what_is_no_longer_served_ends() {
-    let etcd = Etcd::start().await;
+    let etcd = start_etcd();
     let shutdown = Shutdown::new();
-    let cache = started(etcd.client(), &shutdown).await;
+    let cache = started(connect(&etcd.url), &shutdown).await;
     let mut early = cache.watch(Start::Now, Selection::default()).unwrap();
     cache.close();
     let mut late = cache.watch(Start::Now, Selection::default()).unwrap();
@@ -147,8 +148,8 @@ async fn a_watch_of_what_is_no_longer_served_ends() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn an_on_demand_cache_is_dormant_until_watched_and_when_idle() {
-    let etcd = Etcd::start().await;
-    let (client, shutdown) = (etcd.client(), Shutdown::new());
+    let etcd = start_etcd();
+    let (client, shutdown) = (connect(&etcd.url), Shutdown::new());
     let config_maps = catalogue::lookup("", "v1", "configmaps").unwrap().into();
     let cache = WatchCache::new(config_maps, client.clone(), Arc::default()).unwrap();
     cache.fill_on_demand();

@@ -105,13 +105,13 @@ async fn run_round(client: &Client, round: Round) -> Result<Round, StoreError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Etcd;
+    use crate::testing::{connect, start_etcd};
 
     #[tokio::test]
     #[ignore = "needs etcd"]
     async fn two_servers_share_the_work_and_compact_what_was_noted_before() {
-        let etcd = Etcd::start().await;
-        let client = etcd.client();
+        let etcd = start_etcd();
+        let client = connect(&etcd.url);
         let write = async |name: &str| {
             let key = Key::object("pods", "g", name).unwrap();
             client.create(&key, b"{}".to_vec(), 0).await.unwrap();

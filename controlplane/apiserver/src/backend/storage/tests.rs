@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
-use tokio::sync::watch;
+use kijabi_harness::poll::eventually;
+use kijabi_harness::ports::free_url;
+use kijabi_harness::relay::Relay;
 
 use super::*;
 use crate::base::limits::STORE_RESPONSE_BYTES_MAX;
-use crate::testing::Etcd;
+use crate::testing::{connect, start_etcd};
 
 fn key(name: &str) -> Key {
     Key::object("pods", "g", name).unwrap()
@@ -29,8 +29,8 @@ fn done(outcome: Cas) -> Revision {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn compare_and_swap_succeeds_once_and_returns_the_conflicting_value() {
-    let etcd = Etcd::start().await;
-    let client = etcd.client();
+    let etcd = start_etcd();
+    let client = connect(&etcd.url);
     let a = key("a");
     let first = done(client.create(&a, value("1"), 0).await.unwrap());
     let Cas::Changed(Some(there)) = client.create(&a, value("2"), 0).await.unwrap() else {
@@ -51,8 +51,8 @@ async fn compare_and_swap_succeeds_once_and_returns_the_conflicting_value() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn pages_are_read_at_one_revision() {
-    let etcd = Etcd::start().await;
-    let client = etcd.client();
+    let etcd = start_etcd();
+    let client = connect(&etcd.url);
     for name in ["a", "b", "c"] {
         done(client.create(&key(name), value(name), 0).await.unwrap());
     }
@@ -73,8 +73,8 @@ async fn pages_are_read_at_one_revision() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn a_range_of_large_objects_is_read_in_answers_of_bounded_size() {
-    let etcd = Etcd::start().await;
-    let client = etcd.client();
+    let etcd = start_etcd();
+    let client = connect(&etcd.url);
     let large = vec![b'x'; 1 << 20];
     let count = (STORE_RESPONSE_BYTES_MAX >> 20) + 1;
     let range = KeyRange::resource("pods", "g").unwrap();
@@ -109,8 +109,8 @@ async fn a_range_of_large_objects_is_read_in_answers_of_bounded_size() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn a_feed_tells_each_change_in_order() {
-    let etcd = Etcd::start().await;
-    let client = etcd.client();
+    let etcd = start_etcd();
+    let client = connect(&etcd.url);
     let range = KeyRange::resource("pods", "").unwrap();
     let start = client.current_revision(&range).await.unwrap();
     let mut feed = Feed::open(&client, &range, start).await.unwrap();
@@ -132,8 +132,8 @@ async fn a_feed_tells_each_change_in_order() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn a_feed_from_a_compacted_revision_says_so() {
-    let etcd = Etcd::start().await;
-    let client = etcd.client();
+    let etcd = start_etcd();
+    let client = connect(&etcd.url);
     let first = done(client.create(&key("a"), value("1"), 0).await.unwrap());
     let second = done(client.replace(&key("a"), first, value("2"), 0).await.unwrap());
     client.compact(second).await.unwrap();
@@ -145,8 +145,8 @@ async fn a_feed_from_a_compacted_revision_says_so() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn objects_share_a_lease_and_expire_with_it() {
-    let etcd = Etcd::start().await;
-    let client = etcd.client();
+    let etcd = start_etcd();
+    let client = connect(&etcd.url);
     let pool = LeasePool::new(1);
     let lease = pool.lease(&client).await.unwrap();
     assert_eq!(pool.lease(&client).await.unwrap(), lease);
@@ -162,8 +162,7 @@ async fn objects_share_a_lease_and_expire_with_it() {
 
 #[tokio::test]
 async fn a_store_that_is_not_there_is_unavailable_and_bad_addresses_are_refused() {
-    let client =
-        Client::connect(&[kijabi_test_ports::free_url()], &Default::default(), &[]).unwrap();
+    let client = connect(&free_url());
     assert!(matches!(client.get(&key("a")).await, Err(StoreError::Unavailable(_))));
     for bad in ["127.0.0.1:2379", "ftp://x", ""] {
         assert!(Client::connect(&[bad.to_owned()], &Default::default(), &[]).is_err(), "{bad:?}");
@@ -174,8 +173,8 @@ async fn a_store_that_is_not_there_is_unavailable_and_bad_addresses_are_refused(
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn a_dead_endpoint_beside_a_living_one_costs_no_request() {
-    let etcd = Etcd::start().await;
-    let endpoints = [kijabi_test_ports::free_url(), etcd.endpoint().to_owned()];
+    let etcd = start_etcd();
+    let endpoints = [free_url(), etcd.url.clone()];
     let client = Client::connect(&endpoints, &Default::default(), &[]).unwrap();
     for n in 0..20 {
         let name = key(&format!("k{n}"));
@@ -184,72 +183,23 @@ async fn a_dead_endpoint_beside_a_living_one_costs_no_request() {
     }
 }
 
-/// What a [`lossy_proxy`] does with what the server says.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Line {
-    Open,
-    Mute,
-    Cut,
-}
-
-/// Passes bytes between a client and `to`; what the server says is lost while the line is mute, and
-/// the connection when it is cut.
-async fn lossy_proxy(to: String, line: watch::Receiver<Line>) -> String {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = format!("http://{}", listener.local_addr().unwrap());
-    kijabi_common::tasks::spawn("proxy", async move {
-        while let Ok((mut client, _)) = listener.accept().await {
-            let mut server = TcpStream::connect(to.trim_start_matches("http://")).await.unwrap();
-            let mut line = line.clone();
-            kijabi_common::tasks::spawn("connection", async move {
-                let heard = line.clone();
-                let (mut from_client, mut to_client) = client.split();
-                let (mut from_server, mut to_server) = server.split();
-                let answers = async {
-                    let mut buffer = vec![0; 4096];
-                    loop {
-                        let read = from_server.read(&mut buffer).await.unwrap_or(0);
-                        if read == 0 {
-                            return;
-                        }
-                        if *heard.borrow() == Line::Open {
-                            to_client.write_all(&buffer[..read]).await.unwrap();
-                        }
-                    }
-                };
-                tokio::select! {
-                    () = answers => {}
-                    _ = tokio::io::copy(&mut from_client, &mut to_server) => {}
-                    _ = line.wait_for(|line| *line == Line::Cut) => {}
-                }
-            });
-        }
-    });
-    address
-}
-
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn a_write_whose_answer_is_lost_is_not_sent_again() {
-    let etcd = Etcd::start().await;
-    let (line, heard) = watch::channel(Line::Open);
-    let address = lossy_proxy(etcd.endpoint().to_owned(), heard).await;
-    let (lossy, direct) =
-        (Client::connect(&[address], &Default::default(), &[]).unwrap(), etcd.client());
+    let etcd = start_etcd();
+    let relay = Relay::start(&etcd.url).await;
+    let lossy = connect(&relay.url);
+    let direct = connect(&etcd.url);
     let first = done(lossy.create(&key("a"), value("1"), 0).await.unwrap());
-    line.send_replace(Line::Mute);
+    relay.mute();
     let writing = kijabi_common::tasks::spawn("write", async move {
         lossy.replace(&key("a"), first, value("2"), 0).await
     });
-    let second = loop {
-        let (record, _) = direct.get(&key("a")).await.unwrap();
-        let record = record.unwrap();
-        if record.revision != first {
-            break record;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    };
-    line.send_replace(Line::Cut);
+    let second = eventually("the write arrives", async || {
+        direct.get(&key("a")).await.unwrap().0.filter(|record| record.revision != first)
+    })
+    .await;
+    relay.cut();
     let outcome = writing.await.unwrap();
     assert!(outcome.is_err(), "{outcome:?}");
     // It happened once: the next revision is the next write's.

@@ -7,17 +7,17 @@ use kijabi_kinds::catalogue;
 use super::*;
 use crate::backend::objects::fixture::Fixture;
 use crate::base::user::User;
-use crate::testing::Etcd;
+use crate::testing::{connect, start_etcd};
 
 struct Setup {
-    _etcd: Etcd,
+    _etcd: kijabi_harness::member::Member,
     services: Services,
     user: User,
 }
 
 async fn setup(range: &str, ports: (u16, u16)) -> Setup {
-    let etcd = Etcd::start().await;
-    let services = Services::new(etcd.client(), Ranges::of(range.parse().unwrap()), ports);
+    let etcd = start_etcd();
+    let services = Services::new(connect(&etcd.url), Ranges::of(range.parse().unwrap()), ports);
     Setup { _etcd: etcd, services, user: User::default() }
 }
 

@@ -85,15 +85,15 @@ impl MasterLeases {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Etcd;
+    use crate::testing::{connect, start_etcd};
 
     #[tokio::test]
     #[ignore = "needs etcd"]
     async fn a_server_is_listed_until_it_leaves_or_falls_silent() {
-        let etcd = Etcd::start().await;
-        let client = etcd.client();
+        let etcd = start_etcd();
+        let client = connect(&etcd.url);
         let address = |last| IpAddr::from([192, 0, 2, last]);
-        let server = |last| MasterLeases::new(etcd.client(), address(last));
+        let server = |last| MasterLeases::new(connect(&etcd.url), address(last));
         let (mut one, mut two) = (server(1), server(2));
         assert_eq!(one.renew().await.unwrap(), [address(1)].into());
         assert_eq!(two.renew().await.unwrap(), [address(1), address(2)].into());

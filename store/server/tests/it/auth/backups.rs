@@ -3,18 +3,16 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kijabi_harness::authority::{Authority, CertFiles, Defect, LOCAL_HOSTS};
+use kijabi_harness::embedded::{mutual_tls, new_member};
+use kijabi_harness::raw_client::RawClient;
 use kijabi_proto::etcdserverpb::HashKvResponse;
 use kijabi_server::Member;
-use kijabi_server::backup::{self, HashCheck, Import, NewMember, Saved};
-use kijabi_server::config::TlsFiles;
+use kijabi_server::backup::{self, HashCheck, Import, Saved};
 use kijabi_store_client::{Client, StoreFlags};
 
-use crate::fixture::{self, Fixture, PASSWORD, log_in};
-use crate::raw_client::RawClient;
-use crate::support::authority::{Authority, CertFiles, Defect};
-use crate::{DENIED, NO_NAME};
-
-const LOCAL_HOSTS: &[&str] = &["127.0.0.1", "localhost"];
+use super::fixture::{self, Fixture, PASSWORD, log_in};
+use super::{DENIED, NO_NAME};
 
 fn endpoint(url: &str, user: Option<&str>) -> StoreFlags {
     StoreFlags {
@@ -79,20 +77,11 @@ async fn only_root_saves_a_backup_and_it_includes_users_and_roles() {
         fixture.member.shutdown().await;
 
         let dir = tempfile::tempdir().unwrap();
-        let new = NewMember {
-            name: "default".into(),
-            initial_cluster: "default=http://localhost:2380".into(),
-            initial_cluster_token: "etcd-cluster".into(),
-            initial_advertise_peer_urls: "http://localhost:2380".into(),
-            data_dir: dir.path().join("data"),
-            wal_dir: None,
-            bump_revision: 0,
-            mark_compacted: false,
-        };
+        let new = new_member(&dir.path().join("data"));
         let import = Import { path: file, wal_dir: None, check: HashCheck::Required };
         new.make(&import.open().unwrap()).unwrap();
         let member = Member::start(fixture::config(dir.path())).await.unwrap();
-        let client = RawClient::connect(&format!("http://{}", member.client_addrs()[0])).await;
+        let client = RawClient::connect(&member.client_urls()[0]).await;
         let error = client.call("/etcdserverpb.Maintenance/HashKV", &[], None).await.unwrap_err();
         assert_eq!((error.code(), error.message()), NO_NAME);
         log_in(&client, "alice").await;
@@ -110,29 +99,23 @@ async fn a_backup_over_tls_needs_the_right_certificates() {
     let server = ca.issue("server", 1, LOCAL_HOSTS, Defect::None);
     let mut config = fixture::config(dir.path());
     config.listen_client_urls = vec!["https://127.0.0.1:0".into()];
-    config.client_tls = TlsFiles {
-        cert_file: Some(server.cert.clone()),
-        key_file: Some(server.key.clone()),
-        trusted_ca_file: Some(ca.file("ca")),
-        client_cert_auth: true,
-        ..TlsFiles::default()
-    };
+    config.client_tls = mutual_tls(&ca, &server);
     let member = Member::start(config).await.unwrap();
     let url = member.client_urls()[0].clone();
     let file = dir.path().join("backup");
     let (trusted, foreign) =
         (ca.issue("root", 2, &[], Defect::None), other.issue("root", 3, &[], Defect::None));
     for from in [
-        with_tls(&url, ca.file("ca"), None),
-        with_tls(&url, ca.file("ca"), Some(&foreign)),
-        with_tls(&url, other.file("other"), Some(&trusted)),
+        with_tls(&url, ca.file(), None),
+        with_tls(&url, ca.file(), Some(&foreign)),
+        with_tls(&url, other.file(), Some(&trusted)),
         endpoint(&url.replace("https:", "http:"), None),
     ] {
         save_error(&from, &file).await;
     }
     let untrusted = save_error(&endpoint(&url, None), &file).await;
     assert!(untrusted.contains("certificate"), "{untrusted}");
-    let from = with_tls(&url, ca.file("ca"), Some(&trusted));
+    let from = with_tls(&url, ca.file(), Some(&trusted));
     save(&from, &file).await.unwrap();
     // Without a scheme, a CA implies TLS.
     let bare = StoreFlags { endpoints: vec![url.replace("https://", "")], ..from };

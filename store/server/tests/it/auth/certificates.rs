@@ -5,19 +5,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use hyper_util::rt::TokioIo;
+use kijabi_harness::authority::{Authority, Defect, LOCAL_HOSTS};
+use kijabi_harness::embedded::mutual_tls;
+use kijabi_harness::raw_client::RawClient;
 use kijabi_server::Member;
-use kijabi_server::config::TlsFiles;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::Endpoint;
 
-use crate::raw_client::RawClient;
-use crate::rpcs::{Requirement, rows};
-use crate::support::authority::{Authority, Defect};
-use crate::support::tls_client::Client;
-use crate::{BAD_TOKEN, DENIED, NO_NAME, auth_failure, check, fixture};
-
-const LOCAL_HOSTS: &[&str] = &["127.0.0.1", "localhost"];
+use super::rpcs::{Requirement, rows};
+use super::{BAD_TOKEN, DENIED, NO_NAME, auth_failure, check, fixture};
+use crate::tls_client::Client;
 
 /// A client whose certificate has this common name.
 async fn connect_as(ca: &Authority, ca_file: &Path, address: SocketAddr, name: &str) -> RawClient {
@@ -45,15 +43,9 @@ async fn certificate_authenticates_unless_there_is_a_token_or_gateway() {
     let server = ca.issue("server", 1, LOCAL_HOSTS, Defect::None);
     let mut config = fixture::config(dir.path());
     config.listen_client_urls = vec!["https://127.0.0.1:0".into()];
-    config.client_tls = TlsFiles {
-        cert_file: Some(server.cert.clone()),
-        key_file: Some(server.key.clone()),
-        trusted_ca_file: Some(ca.file("ca")),
-        client_cert_auth: true,
-        ..TlsFiles::default()
-    };
+    config.client_tls = mutual_tls(&ca, &server);
     let member = Member::start(config).await.unwrap();
-    let (ca_file, address) = (ca.file("ca"), member.client_addrs()[0]);
+    let (ca_file, address) = (ca.file(), member.client_addrs()[0]);
     let mut root = connect_as(&ca, &ca_file, address, "root").await;
     fixture::set_up(&root).await;
     let token = fixture::log_in(&root, "root").await;

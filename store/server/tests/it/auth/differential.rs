@@ -6,18 +6,17 @@
 //! disabled), the permission matrix and the responses recorded from 3.6 apply.
 
 use std::collections::BTreeMap;
-use std::process::{Child, Command, Stdio};
 
-use kijabi_common::clock;
+use kijabi_harness::member::{self, Kind};
+use kijabi_harness::raw_client::RawClient;
+use kijabi_harness::request::{self, op};
 use kijabi_proto::authpb::{Permission, UserAddOptions};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_server::Member;
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 
-use crate::fixture::{AUTH, config};
-use crate::raw_client::RawClient;
-use crate::support::TIMEOUT;
+use super::fixture::{AUTH, config};
 
 /// One request of the script.
 struct Step {
@@ -100,15 +99,11 @@ impl Script {
     }
 
     fn range(&mut self, key: &str, end: &str) {
-        let (key, range_end) = (key.to_owned().into(), end.to_owned().into());
-        let request = pb::RangeRequest { key, range_end, ..Default::default() };
-        self.step("/etcdserverpb.KV/Range", &request);
+        self.step("/etcdserverpb.KV/Range", &request::span(key, end));
     }
 
     fn put(&mut self, key: &str, prev_kv: bool) {
-        let (key, value) = (key.to_owned().into(), "v".into());
-        let request = pb::PutRequest { key, value, prev_kv, ..Default::default() };
-        self.step("/etcdserverpb.KV/Put", &request);
+        self.step("/etcdserverpb.KV/Put", &pb::PutRequest { prev_kv, ..request::put(key, "v") });
     }
 
     fn delete(&mut self, key: &str, end: &str, prev_kv: bool) {
@@ -119,14 +114,11 @@ impl Script {
 
     fn txn(&mut self, compared: &str, read: &str, written: &str) {
         use pb::request_op::Request as Op;
-        let op = |request| pb::RequestOp { request: Some(request) };
-        let read = pb::RangeRequest { key: read.to_owned().into(), ..Default::default() };
-        let put = pb::PutRequest { key: written.to_owned().into(), ..Default::default() };
         let compare = pb::Compare { key: compared.to_owned().into(), ..Default::default() };
         let request = pb::TxnRequest {
             compare: vec![compare],
-            success: vec![op(Op::RequestRange(read))],
-            failure: vec![op(Op::RequestPut(put))],
+            success: vec![op(Op::RequestRange(request::get(read)))],
+            failure: vec![op(Op::RequestPut(request::put(written, "")))],
         };
         self.step("/etcdserverpb.KV/Txn", &request);
     }
@@ -375,52 +367,12 @@ fn normalize(bytes: &[u8], has_token: bool) -> String {
     fields.join(" ")
 }
 
-/// Debian's etcd, stopped when it is dropped.
-struct Etcd(Child);
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-impl Etcd {
-    async fn start(dir: &std::path::Path) -> (Self, RawClient) {
-        let (client, peer) = (kijabi_test_ports::free_url(), kijabi_test_ports::free_url());
-        let mut command = Command::new("etcd");
-        command
-            .arg("--data-dir")
-            .arg(dir.join("etcd"))
-            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .args(["--initial-cluster", &format!("default={peer}"), "--bcrypt-cost", "4"])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
-        let etcd = Self(command.spawn().expect("Debian's package etcd-server is installed"));
-        let deadline = clock::now() + TIMEOUT;
-        let raw_client = loop {
-            let channel = tonic::transport::Channel::from_shared(client.clone()).unwrap();
-            if let Ok(channel) = channel.connect().await {
-                break RawClient::new(channel);
-            }
-            assert!(clock::now() < deadline, "etcd does not serve");
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        };
-        let range = pb::RangeRequest { key: "a".into(), ..Default::default() };
-        while raw_client.call("/etcdserverpb.KV/Range", &range.encode_to_vec(), None).await.is_err()
-        {
-            assert!(clock::now() < deadline, "etcd does not answer");
-        }
-        (etcd, raw_client)
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd 3.4"]
 async fn auth_responses_match_etcd() {
     let dir = tempfile::tempdir().unwrap();
-    let (_etcd, client) = Etcd::start(dir.path()).await;
+    let etcd = member::Member::start_with(Kind::Line(&["etcd"]), &["--bcrypt-cost=4"]);
+    let client = RawClient::connect(&etcd.url).await;
     let mut theirs = Server { client, tokens: BTreeMap::new() };
     let member = Member::start(config(dir.path())).await.unwrap();
     let client = RawClient::connect(&member.client_urls()[0]).await;

@@ -1,10 +1,10 @@
 //! A member with auth enabled, and its users.
 
+use kijabi_harness::embedded;
+use kijabi_harness::raw_client::RawClient;
 use kijabi_proto::authpb::Permission;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_server::{Config, Member};
-
-use crate::raw_client::RawClient;
 
 /// A member on which `root` and `alice` can log in; `alice` may read and write what begins with `k/`.
 pub(crate) struct Fixture {
@@ -19,12 +19,7 @@ pub(crate) const AUTH: &str = "/etcdserverpb.Auth";
 pub(crate) const PASSWORD: &str = "correct-horse-battery-";
 
 pub(crate) fn config(dir: &std::path::Path) -> Config {
-    Config {
-        data_dir: dir.join("data"),
-        listen_client_urls: vec!["http://127.0.0.1:0".into()],
-        bcrypt_cost: 4,
-        ..Config::default()
-    }
+    Config { bcrypt_cost: 4, ..embedded::config(dir) }
 }
 
 impl Fixture {
@@ -33,7 +28,7 @@ impl Fixture {
         let mut config = config(dir.path());
         adjust(&mut config, dir.path());
         let member = Member::start(config).await.unwrap();
-        let client = RawClient::connect(&format!("http://{}", member.client_addrs()[0])).await;
+        let client = RawClient::connect(&member.client_urls()[0]).await;
         set_up(&client).await;
         Self { dir, member, client }
     }

@@ -1,28 +1,27 @@
 //! The permission matrix: each RPC with each kind of caller, on one member and on three.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
 mod backups;
 mod certificates;
 mod differential;
 mod fixture;
-mod raw_client;
 mod replay;
 mod rpcs;
-#[path = "../it/support/mod.rs"]
-mod support;
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use fixture::{AUTH, Fixture, PASSWORD, lease, log_in, revoke_role};
+use kijabi_harness::embedded::Cluster;
+use kijabi_harness::files::contents;
+use kijabi_harness::raw_client::RawClient;
+use kijabi_harness::web;
 use kijabi_proto::etcdserverpb as pb;
 use prost::Message as _;
-use raw_client::RawClient;
-use rpcs::{Requirement, Row, rows};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::{Code, Status};
+use tracing_subscriber::EnvFilter;
+
+use fixture::{AUTH, Fixture, PASSWORD, lease, log_in, revoke_role};
+use rpcs::{Requirement, Row, rows};
 
 /// The auth errors.
 const NO_NAME: (Code, &str) = (Code::InvalidArgument, "etcdserver: user name is empty");
@@ -171,7 +170,7 @@ async fn token_with_an_old_auth_revision_has_no_key_permissions() {
 /// As in etcd, tokens and their invalidation are replicated.
 #[tokio::test(flavor = "multi_thread")]
 async fn token_is_valid_on_all_members_at_once() {
-    let cluster = support::Cluster::start_with(3, |config| config.bcrypt_cost = 4).await;
+    let cluster = Cluster::start_with(3, |config| config.bcrypt_cost = 4).await;
     let mut clients = Vec::new();
     for number in 0..3 {
         clients.push(RawClient::connect(&cluster.member(number).client_urls()[0]).await);
@@ -212,11 +211,12 @@ async fn passwords_and_tokens_are_never_logged_or_stored() {
     let logged = Logged::default();
     let lines = logged.clone();
     let subscriber = tracing_subscriber::fmt()
-        .with_max_level(tracing::Level::TRACE)
+        .with_env_filter("trace")
         .with_ansi(false)
         .with_writer(move || lines.clone())
-        .finish();
-    tracing::subscriber::set_global_default(subscriber).unwrap();
+        .with_filter_reloading();
+    let filter = subscriber.reload_handle();
+    tracing::subscriber::set_global_default(subscriber.finish()).unwrap();
     let fixture = Fixture::start(|_, _| {}).await;
     let client = &fixture.client;
     let token = log_in(client, "alice").await;
@@ -225,17 +225,20 @@ async fn passwords_and_tokens_are_never_logged_or_stored() {
     let invalid =
         pb::AuthenticateRequest { name: "alice".into(), password: format!("{PASSWORD}x") };
     client.call(&format!("{AUTH}/Authenticate"), &invalid.encode_to_vec(), None).await.unwrap_err();
-    let metrics = metrics(&fixture).await;
+    let (_, metrics) = web::get(&fixture.member, "/metrics").await;
     let debug = debug_texts(&token);
     fixture.member.shutdown().await;
+    // The subscriber stays, and would keep every line of the later tests.
+    filter.reload(EnvFilter::new("off")).unwrap();
 
     let (secret, _) = token.split_once('.').unwrap();
     let mut outputs = vec![
         ("the log".to_owned(), logged.0.lock().unwrap().clone()),
-        ("the metrics".to_owned(), metrics),
+        ("the metrics".to_owned(), metrics.into_bytes()),
         ("Debug".to_owned(), debug.into_bytes()),
     ];
-    read_files(&fixture.dir.path().join("data"), &mut outputs);
+    let files = contents(&fixture.dir.path().join("data")).into_iter();
+    outputs.extend(files.map(|(path, content)| (path.display().to_string(), content)));
     assert!(outputs.len() > 5, "the data directory could not be read");
     for (name, content) in &outputs {
         for needle in [PASSWORD, secret] {
@@ -265,27 +268,6 @@ fn debug_texts(token: &str) -> String {
     };
     let row = kijabi_proto::authpb::User { password: password.into(), ..Default::default() };
     format!("{login:?} {response:?} {user:?} {change:?} {row:?}")
-}
-
-async fn metrics(fixture: &Fixture) -> Vec<u8> {
-    let mut stream =
-        tokio::net::TcpStream::connect(fixture.member.client_addrs()[0]).await.unwrap();
-    let request = b"GET /metrics HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
-    stream.write_all(request).await.unwrap();
-    let mut response = Vec::new();
-    stream.read_to_end(&mut response).await.unwrap();
-    response
-}
-
-fn read_files(dir: &Path, contents: &mut Vec<(String, Vec<u8>)>) {
-    for entry in std::fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            read_files(&path, contents);
-        } else {
-            contents.push((path.display().to_string(), std::fs::read(&path).unwrap()));
-        }
-    }
 }
 
 /// Log lines in memory.

@@ -1,34 +1,18 @@
 //! Replays a log written with auth enabled onto a state that lags behind it.
 
 use std::fmt::Write as _;
-use std::path::Path;
 
+use kijabi_harness::files::copy_directory;
+use kijabi_harness::raw_client::RawClient;
+use kijabi_harness::request;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_server::Member;
 
-use crate::fixture::{self, AUTH, Fixture, PASSWORD, log_in, revoke_role};
-use crate::raw_client::RawClient;
-use crate::{BAD_TOKEN, DENIED};
-
-/// Copies a directory as it is at this moment.
-fn copy(from: &Path, to: &Path) {
-    use std::os::unix::fs::DirBuilderExt as _;
-    std::fs::DirBuilder::new().mode(0o700).create(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let to = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy(&entry.path(), &to);
-        } else {
-            std::fs::copy(entry.path(), to).unwrap();
-        }
-    }
-}
+use super::fixture::{self, AUTH, Fixture, PASSWORD, log_in, revoke_role};
+use super::{BAD_TOKEN, DENIED};
 
 async fn put(client: &RawClient, key: &str, token: &str) -> Result<(), (tonic::Code, String)> {
-    let put =
-        pb::PutRequest { key: key.to_owned().into(), value: "v".into(), ..Default::default() };
-    let message = prost::Message::encode_to_vec(&put);
+    let message = prost::Message::encode_to_vec(&request::put(key, "v"));
     let response = client.call("/etcdserverpb.KV/Put", &message, Some(token)).await;
     response.map(drop).map_err(|status| (status.code(), status.message().to_owned()))
 }
@@ -84,10 +68,10 @@ async fn replaying_a_log_with_auth_gives_the_same_state() {
 
     // What a crash would leave: the log is on the disk, the state is as it was at the start.
     let copied = tempfile::tempdir().unwrap();
-    copy(&fixture.dir.path().join("data"), &copied.path().join("data"));
+    copy_directory(&fixture.dir.path().join("data"), &copied.path().join("data"));
     fixture.member.shutdown().await;
     let member = Member::start(fixture::config(copied.path())).await.unwrap();
-    let client = RawClient::connect(&format!("http://{}", member.client_addrs()[0])).await;
+    let client = RawClient::connect(&member.client_urls()[0]).await;
     let again = log_in(&client, "root").await;
     assert_eq!(dump(&client, &again).await, before);
     let alice = log_in(&client, "alice").await;

@@ -1,8 +1,7 @@
 //! A sample request for each RPC, and what it requires of its caller.
 
-use kijabi_proto::etcdserverpb as pb;
-use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
-use kijabi_proto::{v3electionpb, v3lockpb};
+use kijabi_harness::request;
+use kijabi_proto::{etcdserverpb as pb, v3electionpb, v3lockpb};
 use prost::Message as _;
 
 /// What a request requires of its caller.
@@ -37,8 +36,7 @@ pub(crate) fn rows(lease: i64) -> Vec<Row> {
     let range = pb::RangeRequest { key: bytes("k/a"), ..Default::default() };
     let put = pb::PutRequest { key: bytes("k/a"), prev_kv: true, ..Default::default() };
     let delete = pb::DeleteRangeRequest { key: bytes("k/x"), ..Default::default() };
-    let op = pb::request_op::Request::RequestPut(put.clone());
-    let success = vec![pb::RequestOp { request: Some(op) }];
+    let success = vec![request::op(pb::request_op::Request::RequestPut(put.clone()))];
     let txn = pb::TxnRequest { success, ..Default::default() };
     row("etcdserverpb.KV/Range", Requirement::Keys, range.encode_to_vec());
     row("etcdserverpb.KV/RangeStream", Requirement::Keys, range.encode_to_vec());
@@ -48,8 +46,7 @@ pub(crate) fn rows(lease: i64) -> Vec<Row> {
     let compaction = pb::CompactionRequest { revision: 1, physical: false };
     row("etcdserverpb.KV/Compact", Requirement::Admin, compaction.encode_to_vec());
 
-    let create = pb::WatchCreateRequest { key: bytes("k/a"), ..Default::default() };
-    let watch = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let watch = request::create(request::watch("k/a", "", 0));
     row("etcdserverpb.Watch/Watch", Requirement::Keys, watch.encode_to_vec());
 
     let grant = pb::LeaseGrantRequest { id: 0, ttl: 600 };

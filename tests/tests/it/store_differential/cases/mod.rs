@@ -14,10 +14,10 @@ mod txns;
 mod watches;
 
 use bytes::Bytes;
+use kijabi_harness::request::{self, get, op, span, text};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::compare::TargetUnion;
 use kijabi_proto::etcdserverpb::request_op::Request as Op;
-use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
 use pb::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
     RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
@@ -130,20 +130,8 @@ pub(crate) fn all(newer: bool) -> Vec<Case> {
 
 // === builders ===
 
-fn text(text: &str) -> Bytes {
-    Bytes::from(text.to_owned())
-}
-
-fn get(key: &str) -> RangeRequest {
-    RangeRequest { key: text(key), ..Default::default() }
-}
-
-fn span(key: &str, end: &str) -> RangeRequest {
-    RangeRequest { range_end: text(end), ..get(key) }
-}
-
 fn set(key: &str, value: &str) -> PutRequest {
-    PutRequest { key: text(key), value: text(value), ..Default::default() }
+    request::put(key, value)
 }
 
 fn erase(key: &str, end: &str) -> DeleteRangeRequest {
@@ -151,20 +139,20 @@ fn erase(key: &str, end: &str) -> DeleteRangeRequest {
 }
 
 fn p(key: &str, value: &str) -> RequestOp {
-    RequestOp { request: Some(Op::RequestPut(set(key, value))) }
+    op(Op::RequestPut(set(key, value)))
 }
 
 fn r(request: RangeRequest) -> RequestOp {
-    RequestOp { request: Some(Op::RequestRange(request)) }
+    op(Op::RequestRange(request))
 }
 
 fn d(key: &str, end: &str) -> RequestOp {
-    RequestOp { request: Some(Op::RequestDeleteRange(erase(key, end))) }
+    op(Op::RequestDeleteRange(erase(key, end)))
 }
 
 fn t(success: Vec<RequestOp>, failure: Vec<RequestOp>) -> RequestOp {
     let txn = TxnRequest { success, failure, ..Default::default() };
-    RequestOp { request: Some(Op::RequestTxn(txn)) }
+    op(Op::RequestTxn(txn))
 }
 
 fn then(success: Vec<RequestOp>) -> Call {
@@ -189,25 +177,17 @@ fn compact(revision: i64, physical: bool) -> Call {
 }
 
 fn watch(key: &str, end: &str, start_revision: i64) -> WatchCreateRequest {
-    WatchCreateRequest {
-        key: text(key),
-        range_end: text(end),
-        start_revision,
-        prev_kv: true,
-        ..Default::default()
-    }
+    WatchCreateRequest { prev_kv: true, ..request::watch(key, end, start_revision) }
 }
 
-fn create(request: WatchCreateRequest) -> WatchStep {
-    WatchStep::Send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) })
+fn create(watch: WatchCreateRequest) -> WatchStep {
+    WatchStep::Send(request::create(watch))
 }
 
 fn cancel(watch_id: i64) -> WatchStep {
-    let request = pb::WatchCancelRequest { watch_id };
-    WatchStep::Send(WatchRequest { request_union: Some(RequestUnion::CancelRequest(request)) })
+    WatchStep::Send(request::cancel(watch_id))
 }
 
 fn progress() -> WatchStep {
-    let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-    WatchStep::Send(WatchRequest { request_union: Some(request) })
+    WatchStep::Send(request::progress())
 }

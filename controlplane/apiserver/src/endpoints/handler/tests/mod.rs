@@ -26,7 +26,7 @@ use crate::base::exchange::{ApiRequest, ResourceHandler as _, Response, Warnings
 use crate::base::request::RequestInfo;
 use crate::base::user::User;
 use crate::security::admission::{Chain, Plugin};
-use crate::testing::Etcd;
+use crate::testing::{connect, start_etcd};
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/g/configmaps";
 const PODS: &str = "/api/v1/namespaces/g/pods";
@@ -37,7 +37,7 @@ const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/js
 
 /// Handlers on an etcd of their own.
 struct Api {
-    etcd: Etcd,
+    etcd: kijabi_harness::member::Member,
     registry: Arc<Registry>,
     handlers: Handlers,
     shutdown: Shutdown,
@@ -62,9 +62,9 @@ impl Api {
     }
 
     async fn with_chain(chain: impl FnOnce(&Arc<Registry>) -> Chain) -> Self {
-        let etcd = Etcd::start().await;
+        let etcd = start_etcd();
         let shutdown = Shutdown::new();
-        let registry = Registry::new(etcd.client(), shutdown.clone()).unwrap();
+        let registry = Registry::new(connect(&etcd.url), shutdown.clone()).unwrap();
         let chain = chain(&registry);
         registry.run();
         for _ in 0..200 {

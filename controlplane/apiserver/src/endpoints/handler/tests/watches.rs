@@ -154,14 +154,15 @@ async fn a_watch_may_be_a_table() {
     assert_eq!(second["object"]["rows"][0]["cells"][0], "b");
 }
 
-#[tokio::test]
+/// The restart blocks this thread, and the server must see its connection break meanwhile.
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
 async fn a_watch_goes_on_over_a_restart_of_the_store() {
     let mut api = Api::start().await;
     api.config_map("a", json!({})).await;
     let mut watch = api.watch(&format!("{CONFIG_MAPS}?watch=1")).await;
     assert_eq!(watch.told().await, "ADDED a");
-    api.etcd.restart().await;
+    api.etcd.restart();
     api.config_map("b", json!({})).await;
     api.delete(&format!("{CONFIG_MAPS}/a")).await;
     assert_eq!((watch.told().await, watch.told().await), ("ADDED b".into(), "DELETED a".into()));

@@ -118,7 +118,7 @@ async fn what_one_server_has_written_another_can_read_also_after_a_change_of_key
 #[tokio::test]
 async fn without_its_plugin_nothing_is_written() {
     let plugin =
-        Plugin::start("gone", &kijabi_test_ports::free_url(), Duration::from_secs(5)).unwrap();
+        Plugin::start("gone", &kijabi_harness::ports::free_url(), Duration::from_secs(5)).unwrap();
     assert_eq!(plugin.seal(PLACE, b"x").unwrap_err(), "the KMS plugin gone does not answer");
     let envelope = Envelope { source_type: SEED, ..Envelope::default() };
     let why = plugin.fetch_seeds(envelope.encode_to_vec().into()).await.unwrap_err();
