@@ -111,9 +111,8 @@ async fn leases_work_through_a_follower() {
     let short = client.lease_grant(2, None).await.unwrap().id();
     let options = PutOptions::new().with_lease(short);
     client.put("short", "x", Some(options)).await.unwrap();
-    eventually("the lease expires", || {
-        let mut client = client.clone();
-        async move { client.get("short", None).await.unwrap().count() == 0 }
+    eventually("the lease expires", async || {
+        client.clone().get("short", None).await.unwrap().count() == 0
     })
     .await;
     cluster.shutdown().await;
@@ -196,9 +195,8 @@ async fn only_serializable_reads_work_without_a_quorum() {
         cluster.stop(other).await;
     }
     let mut client = cluster.client(leader).await;
-    eventually("the leader notices that it is alone", || {
-        let mut client = client.clone();
-        async move { client.status().await.unwrap().leader() == 0 }
+    eventually("the leader notices that it is alone", async || {
+        client.clone().status().await.unwrap().leader() == 0
     })
     .await;
     // A serializable read needs no quorum.

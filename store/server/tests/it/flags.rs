@@ -87,12 +87,9 @@ async fn restarted_removed_member_exits_cleanly() {
     let removed_member = (cluster.leader().await + 1) % 3;
     let id = cluster.id(removed_member).await;
     let client = cluster.client((removed_member + 1) % 3).await;
-    eventually("the member is removed", || {
-        let mut client = client.clone();
-        async move {
-            let removed = client.member_remove(id).await.map_err(|error| error.to_string());
-            removed.map_or_else(|reason| reason.contains("member not found"), |_| true)
-        }
+    eventually("the member is removed", async || {
+        let removed = client.clone().member_remove(id).await.map_err(|error| error.to_string());
+        removed.map_or_else(|reason| reason.contains("member not found"), |_| true)
     })
     .await;
     let ended = tokio::time::timeout(TIMEOUT, cluster.member(removed_member).wait());

@@ -97,9 +97,8 @@ async fn small_response_does_not_wait_behind_large_ones() {
     };
     let stream = 2 * READERS + 1;
     connection.write_all(&call(stream, "/etcdserverpb.KV/Put", &small)).await.unwrap();
-    eventually("it is carried out", || {
-        let mut other = other.clone();
-        async move { other.get("small", None).await.unwrap().count() == 1 }
+    eventually("it is carried out", async || {
+        other.clone().get("small", None).await.unwrap().count() == 1
     })
     .await;
     let before = tokio::time::timeout(TIMEOUT, bytes_before(&mut connection, stream)).await;

@@ -17,11 +17,8 @@ async fn remaining_ttl(client: &mut Client, lease: i64) -> i64 {
 }
 
 async fn wait_for_ttl(client: &Client, lease: i64, seconds: i64) {
-    eventually("time passes", || {
-        let mut client = client.clone();
-        async move { remaining_ttl(&mut client, lease).await <= seconds }
-    })
-    .await;
+    eventually("time passes", async || remaining_ttl(&mut client.clone(), lease).await <= seconds)
+        .await;
 }
 
 /// The TTL has dropped by no more than the time since `renewed`, and is less than `below`.

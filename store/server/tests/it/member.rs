@@ -191,11 +191,7 @@ async fn a_full_database_refuses_puts_until_a_compaction_makes_room() {
     assert_eq!(alarms(&mut client).await.len(), 1, "history still takes the room");
     client.compact(revision, Some(CompactionOptions::new().with_physical())).await.unwrap();
     // Writes resume without `alarm disarm`.
-    eventually("there is room", || {
-        let mut client = client.clone();
-        async move { client.put("k0", "v", None).await.is_ok() }
-    })
-    .await;
+    eventually("there is room", async || client.clone().put("k0", "v", None).await.is_ok()).await;
     client.put("k0", value, None).await.unwrap();
     assert_eq!(get(&member, "/health").await.0, 200);
     // Scripts still run it, and expect the alarm in its response.

@@ -88,15 +88,13 @@ async fn learner_is_promoted_once_it_has_caught_up() {
     let rejected = learner.put("a", "b", None).await.unwrap_err();
     assert_eq!(error_message(&rejected), "etcdserver: rpc not supported for learner");
 
-    eventually("the leader sees that the learner has caught up", || {
-        let mut client = client.clone();
-        async move { client.member_promote(id).await.is_ok() }
+    eventually("the leader sees that the learner has caught up", async || {
+        client.clone().member_promote(id).await.is_ok()
     })
     .await;
     assert!(list_members(&cluster, 0).await.iter().all(|(_, is_learner)| !is_learner));
-    eventually("the learner knows that it is none any more", || {
-        let mut learner = learner.clone();
-        async move { !learner.status().await.unwrap().is_learner() }
+    eventually("the learner knows that it is none any more", async || {
+        !learner.clone().status().await.unwrap().is_learner()
     })
     .await;
     learner.put("a", "b", None).await.unwrap();
@@ -144,9 +142,8 @@ async fn a_change_that_endangers_the_quorum_is_refused() {
     let rejected = client.member_remove(up_id).await.unwrap_err();
     assert_eq!(Some(error_message(&rejected)), unhealthy);
     let client = cluster.client(up).await;
-    eventually("the one that is down is removed", || {
-        let mut client = client.clone();
-        async move { client.member_remove(down_id).await.is_ok() }
+    eventually("the one that is down is removed", async || {
+        client.clone().member_remove(down_id).await.is_ok()
     })
     .await;
     assert_eq!(list_members(&cluster, up).await.len(), 2);
@@ -181,9 +178,8 @@ async fn a_member_moves_to_other_peer_urls() {
     cluster.restart(moving).await;
     // The two remaining members have a quorum only if the new URL is used.
     cluster.stop((leader + 2) % 3).await;
-    eventually("the moved member makes the quorum", || {
-        let mut client = client.clone();
-        async move { client.put("a", "b", None).await.is_ok() }
+    eventually("the moved member makes the quorum", async || {
+        client.clone().put("a", "b", None).await.is_ok()
     })
     .await;
     assert_eq!(cluster.client(moving).await.get("a", None).await.unwrap().count(), 1);
@@ -213,9 +209,8 @@ async fn a_member_whose_disk_was_wiped_is_replaced_under_load() {
     set_initial_cluster(&mut cluster, wiped, added.member_list());
     cluster.configs[wiped].initial_cluster_existing = true;
     cluster.restart(wiped).await;
-    eventually("the new member has caught up", || {
-        let mut client = client.clone();
-        async move { client.member_promote(new_id).await.is_ok() }
+    eventually("the new member has caught up", async || {
+        client.clone().member_promote(new_id).await.is_ok()
     })
     .await;
     let acknowledged = load.finish().await;

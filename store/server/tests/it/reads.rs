@@ -91,9 +91,8 @@ async fn among_five_voters_a_follower_needs_a_third_and_any_will_do() {
     cluster.stop(c).await;
     client.get("k", None).await.unwrap_err();
     cluster.restart(a).await;
-    eventually("three voters confirm a read again", || {
-        let mut client = client.clone();
-        async move { client.get("k", None).await.is_ok() }
+    eventually("three voters confirm a read again", async || {
+        client.clone().get("k", None).await.is_ok()
     })
     .await;
     cluster.shutdown().await;

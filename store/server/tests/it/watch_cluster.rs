@@ -221,11 +221,7 @@ async fn watch_across_snapshot(
     let (more, compacted) = collect_events(&mut stream, last).await;
     events.extend(more);
     // Check that it really caught up by a snapshot.
-    eventually("the member has all", || {
-        let mut lagging = lagging.clone();
-        async move { lagging.get("k6", None).await.is_ok() }
-    })
-    .await;
+    eventually("the member has all", async || lagging.clone().get("k6", None).await.is_ok()).await;
     // Both sides count it only after the member has begun to serve from it.
     for (members, step) in [(&[0, 1][..], "send"), (&[2], "receive")] {
         let name = format!("etcd_network_snapshot_{step}_success");
