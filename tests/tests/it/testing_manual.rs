@@ -18,7 +18,7 @@ async fn the_rust_example_runs() {
         include_str!("../../../docs/guides/testing.md").split_once("```rust\n").unwrap();
     let example = rest.split_once("```").unwrap().0.replace("#[tokio::test]\n", "");
     assert!(include_str!("testing_manual.rs").contains(&example), "the page has another example");
-    let output = std::process::Command::new(kijabi_tests::process::kijabi())
+    let output = std::process::Command::new(kijabi_harness::process::kijabi())
         .args(["test-cluster", "--"])
         .arg(std::env::current_exe().unwrap())
         .args(["--exact", "testing_manual::the_rust_example_runs"])

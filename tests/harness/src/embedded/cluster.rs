@@ -77,7 +77,9 @@ impl Cluster {
         let stopped = self.members.iter_mut().zip(&self.configs).filter(|(it, _)| it.is_none());
         let starts = stopped.map(|(member, config)| {
             let starting = start(config.clone());
-            async move { *member = Some(starting.await.unwrap()) }
+            async move {
+                *member = Some(starting.await.unwrap());
+            }
         });
         join_all(starts).await;
     }
