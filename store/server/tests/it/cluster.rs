@@ -1,11 +1,10 @@
 //! An in-process cluster of three: every member serves reads and writes, and any one may fail.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
-
-use crate::support;
-
 use etcd_client::{GetOptions, PutOptions};
-use support::{Cluster, eventually};
+use kijabi_harness::embedded::Cluster;
+use kijabi_harness::poll::eventually;
+
+use crate::raw_call;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_member_takes_writes_and_reads_what_the_others_wrote() {
@@ -112,9 +111,8 @@ async fn leases_work_through_a_follower() {
     let short = client.lease_grant(2, None).await.unwrap().id();
     let options = PutOptions::new().with_lease(short);
     client.put("short", "x", Some(options)).await.unwrap();
-    eventually("the lease expires", || {
-        let mut client = client.clone();
-        async move { client.get("short", None).await.unwrap().count() == 0 }
+    eventually("the lease expires", async || {
+        client.clone().get("short", None).await.unwrap().count() == 0
     })
     .await;
     cluster.shutdown().await;
@@ -158,8 +156,7 @@ async fn leadership_is_transferred_on_request_and_at_shutdown() {
     let leader = cluster.leader().await;
     let mut ids = Vec::new();
     for number in 0..3 {
-        let status = cluster.client(number).await.status().await.unwrap();
-        ids.push(status.header().unwrap().member_id());
+        ids.push(cluster.id(number).await);
     }
     let target = (leader + 1) % 3;
     let rejected = cluster.client(target).await.move_leader(ids[leader]).await.unwrap_err();
@@ -198,9 +195,8 @@ async fn only_serializable_reads_work_without_a_quorum() {
         cluster.stop(other).await;
     }
     let mut client = cluster.client(leader).await;
-    eventually("the leader notices that it is alone", || {
-        let mut client = client.clone();
-        async move { client.status().await.unwrap().leader() == 0 }
+    eventually("the leader notices that it is alone", async || {
+        client.clone().status().await.unwrap().leader() == 0
     })
     .await;
     // A serializable read needs no quorum.
@@ -285,7 +281,7 @@ async fn peer_url_rejects_malformed_messages() {
 
     let cluster = Cluster::start(3).await;
     cluster.client(0).await.put("k", "v", None).await.unwrap();
-    let other = cluster.client(1).await.status().await.unwrap().header().unwrap().member_id();
+    let other = cluster.id(1).await;
     let status = cluster.client(0).await.status().await.unwrap();
     let (header, term) = (status.header().unwrap(), status.raft_term());
     let ids = [header.cluster_id(), other, header.member_id()].map(|id| format!("{id:x}"));
@@ -295,7 +291,7 @@ async fn peer_url_rejects_malformed_messages() {
         // The first bytes of a message that claims to have 4 GiB.
         let message = [&[0, 0xff, 0xff, 0xff, 0xff][..], &[0x0a; 100]].concat();
         let path = format!("{url}/kijabi.peer.v1.Peer/{method}");
-        let (status, text) = support::raw::call(&path, &peer_headers(ids), message).await;
+        let (status, text) = raw_call::call(&path, &peer_headers(ids), message).await;
         // The AppendEntries stream just closes.
         if method != "Append" {
             assert_eq!(status, "11", "{method}: {text}");
