@@ -9,6 +9,7 @@ use kijabi_agent::image::import::import_from;
 use kijabi_agent::image::reference;
 use kijabi_agent::runtime::cri::{Cri, socket_path};
 use kijabi_agent::runtime::{Image, Runtime as _};
+use kijabi_common::table::columns;
 
 use crate::cli::DataDir;
 use crate::cli::image::{Command, Node};
@@ -103,14 +104,12 @@ fn table(images: &[Image]) -> String {
             _ => format!("{:.1}MB", image.size as f64 / 1e6),
         };
         rows.extend(
-            names.unwrap_or(&unnamed).iter().map(|it| [it.clone(), id.clone(), size.clone()]),
+            names.unwrap_or(&unnamed).iter().map(|it| vec![it.clone(), id.clone(), size.clone()]),
         );
     }
     rows.sort();
-    rows.insert(0, ["IMAGE", "ID", "SIZE"].map(str::to_owned));
-    let width = rows.iter().map(|row| row[0].len()).max().unwrap_or_default();
-    let lines = rows.iter().map(|[name, id, size]| format!("{name:width$}   {id:12}   {size}\n"));
-    lines.collect::<Vec<_>>().concat()
+    rows.insert(0, ["IMAGE", "ID", "SIZE"].map(String::from).into());
+    columns(&rows, 3, 0..0).join("\n") + "\n"
 }
 
 fn show_registries(file: &Path) -> anyhow::Result<()> {

@@ -1,7 +1,9 @@
 //! Tables as text: Markdown with `{}`, and aligned columns with `{:#}`.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::io::IsTerminal as _;
+
+use kijabi_common::table::columns;
 
 pub(crate) struct Table {
     /// The first is the heading.
@@ -29,19 +31,12 @@ impl Table {
 
     /// Names to the left, values to the right. A value's `*` stands in the gap after it.
     fn aligned(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let width = |column: usize| {
-            let cells = self.rows.iter().filter_map(|row| row.get(column));
-            cells.map(|it| it.trim_end_matches('*').chars().count()).max().unwrap_or(0)
-        };
-        for row in &self.rows {
-            let mut line = format!("{:<1$} ", row[0], width(0));
-            for (column, cell) in row.iter().enumerate().skip(1) {
-                let (value, mark) = cell.strip_suffix('*').map_or((&**cell, ' '), |it| (it, '*'));
-                write!(line, " {value:>width$}{mark}", width = width(column))?;
-            }
-            writeln!(f, "{}", line.trim_end())?;
-        }
-        Ok(())
+        let marked =
+            |cell: &String| if cell.ends_with('*') { cell.clone() } else { format!("{cell} ") };
+        // The last cell of a row is never aligned, so an empty one follows the values.
+        let cells = |row: &Vec<String>| row.iter().map(marked).chain([String::new()]).collect();
+        let rows: Vec<_> = self.rows.iter().map(cells).collect();
+        columns(&rows, 1, 1..usize::MAX).iter().try_for_each(|it| writeln!(f, "{}", it.trim_end()))
     }
 }
 

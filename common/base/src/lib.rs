@@ -16,5 +16,6 @@ pub mod size;
 pub mod spelling;
 #[cfg(feature = "runtime")]
 pub mod supervisor;
+pub mod table;
 #[cfg(feature = "runtime")]
 pub mod tasks;

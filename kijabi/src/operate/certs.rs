@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use kijabi_common::clock;
+use kijabi_common::table::columns;
 
 use crate::cli::machine as flags;
 use crate::cluster::kubeadm;
@@ -33,10 +34,8 @@ pub(crate) async fn certs(command: flags::Certs) -> anyhow::Result<()> {
             let found = expiry::all(&data.data_dir);
             anyhow::ensure!(!found.is_empty(), "{} has no certificates", data.data_dir.display());
             let now = clock::wall_ms() / 1_000;
-            say(format_args!(
-                "{:<44}{:<22}{:<15}AUTHORITY",
-                "CERTIFICATE", "EXPIRES", "RESIDUAL TIME"
-            ));
+            let heads = ["CERTIFICATE", "EXPIRES", "RESIDUAL TIME", "AUTHORITY"];
+            let mut rows = vec![heads.map(String::from).into()];
             for certificate in found {
                 let name = certificate.path.strip_prefix(&data.data_dir);
                 let name = name.unwrap_or(&certificate.path).display().to_string();
@@ -44,8 +43,9 @@ pub(crate) async fn certs(command: flags::Certs) -> anyhow::Result<()> {
                 let ends = jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::MAX);
                 let left = format!("{}d", certificate.not_after.saturating_sub(now) / DAY);
                 let authority = if certificate.is_authority { "yes" } else { "no" };
-                say(format_args!("{name:<44}{:<22}{left:<15}{authority}", ends.to_string()));
+                rows.push(vec![name, ends.to_string(), left, authority.to_owned()]);
             }
+            say(format_args!("{}", columns(&rows, 3, 0..0).join("\n")));
         }
     }
     Ok(())

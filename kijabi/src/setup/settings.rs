@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::ensure;
+use kijabi_common::table::columns;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -126,15 +127,15 @@ async fn print(data: &Path, output: Output) -> anyhow::Result<()> {
         say(format_args!("{:#}", json!({"settings": lines, "notes": notes})));
         return Ok(());
     }
-    let width = lines.iter().map(|it| it.name.len()).max().unwrap_or_default();
-    say(format_args!("{:width$}  FROM     VALUE", "SETTING"));
+    let mut rows = vec![["SETTING", "FROM", "VALUE"].map(String::from).into()];
     for Line { name, value, source, paths, of_cluster, after_restart } in lines {
         let mut words = vec![value];
         words.extend(paths.iter().map(|it| format!("at {it}")));
         words.extend(of_cluster.map(|it| format!("[the cluster's: {it}]")));
         words.extend(after_restart.map(|it| format!("[after a restart: {it}]")));
-        say(format_args!("{name:width$}  {source}  {}", words.join(" ")));
+        rows.push(vec![name.into(), source.into(), words.join(" ")]);
     }
+    say(format_args!("{}", columns(&rows, 2, 0..0).join("\n")));
     if !notes.is_empty() {
         say(format_args!("\n{}", notes.join("\n")));
     }

@@ -7,6 +7,7 @@ use anyhow::Context as _;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kijabi_common::clock;
+use kijabi_common::table::columns;
 use kijabi_credentials::BootstrapToken;
 use kijabi_credentials::token::SECRET_TYPE;
 use kube::api::{DeleteParams, ListParams};
@@ -86,7 +87,7 @@ async fn list(client: &Client) -> anyhow::Result<()> {
     let secrets: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
     let of_tokens = ListParams::default().fields(&format!("type={SECRET_TYPE}"));
     let found = secrets.list(&of_tokens).await.context("cannot list the tokens")?;
-    say(format_args!("{:<24}{:<22}{:<26}{}", "TOKEN", "EXPIRES", "USAGES", "DESCRIPTION"));
+    let mut rows = vec![["TOKEN", "EXPIRES", "USAGES", "DESCRIPTION"].map(String::from).into()];
     for secret in found {
         let data = secret.data.unwrap_or_default();
         let text = |key: &str| {
@@ -100,13 +101,13 @@ async fn list(client: &Client) -> anyhow::Result<()> {
         let usages: Vec<&str> = usages.into_iter().filter(|usage| !usage.is_empty()).collect();
         let or_none = |text: String| if text.is_empty() { "<none>".to_owned() } else { text };
         let expires = text("expiration");
-        say(format_args!(
-            "{:<24}{:<22}{:<26}{}",
+        rows.push(vec![
             format!("{}.{}", text("token-id"), text("token-secret")),
             if expires.is_empty() { "<never>".to_owned() } else { expires },
             or_none(usages.join(",")),
             or_none(text("description")),
-        ));
+        ]);
     }
+    say(format_args!("{}", columns(&rows, 3, 0..0).join("\n")));
     Ok(())
 }

@@ -4,6 +4,8 @@ use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::Context as _;
+use comfy_table::presets::ASCII_FULL_CONDENSED;
+use comfy_table::{LineStyle, Table};
 use kijabi_common::size::size;
 use kijabi_server::backup::{FileStatus, Restored};
 
@@ -80,24 +82,8 @@ pub fn print(
 }
 
 fn table(heads: &[&str], rows: &[Vec<String>]) -> String {
-    let widths: Vec<usize> = heads
-        .iter()
-        .enumerate()
-        .map(|(column, head)| {
-            let cells =
-                rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());
-            cells.max().unwrap_or(0).max(head.len())
-        })
-        .collect();
-    let dashes: Vec<String> = widths.iter().map(|width| "-".repeat(width + 2)).collect();
-    let line = format!("+{}+\n", dashes.join("+"));
-    let row = |cells: &[String]| -> String {
-        let cells = cells.iter().zip(&widths).map(|(cell, width)| format!("| {cell:<width$} "));
-        cells.collect::<String>() + "|\n"
-    };
-    let heads: Vec<String> = heads.iter().map(|head| (*head).to_owned()).collect();
-    let body: String = rows.iter().map(|cells| row(cells)).collect();
-    format!("{line}{}{line}{body}{line}", row(&heads))
+    let style = ASCII_FULL_CONDENSED.header_separator(LineStyle::new('+', '-', '+', '+'));
+    format!("{}\n", Table::new().load_style(style).set_header(heads).add_rows(rows))
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kijabi_common::size::size;
+use kijabi_common::table::columns;
 use kijabi_proto::etcdserverpb::RangeRequest;
 use kijabi_proto::etcdserverpb::kv_client::KvClient;
 use kijabi_proto::usage::usage_client::UsageClient;
@@ -80,7 +81,7 @@ pub(super) async fn run(kv: &Kv, flags: &Groups) -> anyhow::Result<()> {
     table.extend(rows.iter().map(|(prefix, it)| line(print::cell(prefix), it)));
     table.extend((others != Size::default()).then(|| line("(others)".into(), &others)));
     table.push(line("(total)".into(), &total));
-    print::lines(print::columns(&table, numbers).iter().map(String::as_bytes))?;
+    print::lines(columns(&table, 2, 0..numbers).iter().map(String::as_bytes))?;
     if !has_old {
         eprintln!(
             "This store does not tell the sizes of its old revisions, so they are not counted."

@@ -51,25 +51,6 @@ pub(crate) fn cell(bytes: &[u8]) -> String {
     visible(bytes).replace('\n', "\\n").replace('\t', "\\t")
 }
 
-/// Lines with the first `numbers` columns aligned to the right, and the others to the left.
-pub(super) fn columns(rows: &[Vec<String>], numbers: usize) -> Vec<String> {
-    let width = |at: usize| rows.iter().filter_map(|row| Some(row.get(at)?.chars().count())).max();
-    let widths: Vec<usize> = (0..).map_while(width).collect();
-    let line = |row: &Vec<String>| {
-        let cells = row.iter().zip(&widths).enumerate().map(|(at, (text, width))| {
-            // A width in a format has 16 bits.
-            let padding = " ".repeat(if at + 1 == row.len() && at >= numbers {
-                0
-            } else {
-                width - text.chars().count()
-            });
-            if at < numbers { padding + text } else { text.clone() + &padding }
-        });
-        cells.collect::<Vec<_>>().join("  ")
-    };
-    rows.iter().map(line).collect()
-}
-
 /// A prefix in base64, as other keys are, and as text.
 pub(super) fn with_prefix(mut object: Value, prefix: &[u8]) -> Value {
     (object["prefix"], object["prefix_text"]) =

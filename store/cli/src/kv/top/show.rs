@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 
 use kijabi_common::clock;
 use kijabi_common::size::size;
+use kijabi_common::table::columns;
 use kijabi_proto::usage::{ClientTraffic, Counts};
 use serde_json::{Value, json};
 
@@ -94,10 +95,10 @@ fn text(sample: &Sample) -> Vec<String> {
                 names.map(|it| if it.is_empty() { "-".into() } else { cell(it) }).into(),
             ));
         }
-        lines.extend(print::columns(&table, shown.len()).into_iter().chain([String::new()]));
+        lines.extend(columns(&table, 2, 0..shown.len()).into_iter().chain([String::new()]));
     }
     let mut table = heads(&["PREFIX"]);
     table.extend(sample.groups.iter().map(|it| row(it.counts, vec![cell(&it.group)])));
     table.push(row(Some(sample.total), vec!["(total)".to_owned()]));
-    lines.into_iter().chain(print::columns(&table, shown.len())).chain([String::new()]).collect()
+    lines.into_iter().chain(columns(&table, 2, 0..shown.len())).chain([String::new()]).collect()
 }
