@@ -9,6 +9,7 @@ use kijabi_agent::image::import::import_from;
 use kijabi_agent::image::reference;
 use kijabi_agent::runtime::cri::{Cri, socket_path};
 use kijabi_agent::runtime::{Image, Runtime as _};
+use kijabi_common::size::size;
 use kijabi_common::table::columns;
 
 use crate::cli::DataDir;
@@ -99,10 +100,7 @@ fn table(images: &[Image]) -> String {
     for image in images {
         let names = [&image.tags, &image.digests].into_iter().find(|names| !names.is_empty());
         let id: String = image.id.trim_start_matches("sha256:").chars().take(12).collect();
-        let size = match image.size {
-            ..1_000_000 => format!("{:.1}kB", image.size as f64 / 1e3),
-            _ => format!("{:.1}MB", image.size as f64 / 1e6),
-        };
+        let size = size(image.size);
         rows.extend(
             names.unwrap_or(&unnamed).iter().map(|it| vec![it.clone(), id.clone(), size.clone()]),
         );

@@ -1,6 +1,6 @@
-//! Formats sizes as etcd and its tools do.
+//! Formats sizes in bytes.
 
-/// Bytes in decimal units, with one decimal place below ten: `20 kB`, `1.5 GB`.
+/// Bytes in decimal units, as in etcd, with one decimal place below ten: `20 kB`, `1.5 GB`.
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {
@@ -15,6 +15,13 @@ pub fn size(bytes: u64) -> String {
     let value = (value * 10.0 + 0.5).floor() / 10.0;
     let digits = usize::from(value < 10.0);
     format!("{value:.digits$} {}", UNITS[unit])
+}
+
+/// Bytes in the binary units in which Kubernetes gives memory and storage: `1.5 GiB`.
+pub fn binary_size(bytes: i64) -> String {
+    let units = [(30, "GiB"), (20, "MiB")];
+    let (shift, unit) = units.into_iter().find(|it| bytes >> it.0 > 0).unwrap_or((10, "KiB"));
+    format!("{:.1} {unit}", bytes as f64 / f64::from(1_u32 << shift))
 }
 
 #[cfg(test)]

@@ -160,13 +160,6 @@ pub(crate) fn abbreviated_list(names: &[impl AsRef<str>]) -> String {
     }
 }
 
-/// `1.5 GiB`.
-pub(crate) fn size(bytes: i64) -> String {
-    let units = [(30, "GiB"), (20, "MiB")];
-    let (shift, unit) = units.into_iter().find(|it| bytes >> it.0 > 0).unwrap_or((10, "KiB"));
-    format!("{:.1} {unit}", bytes as f64 / f64::from(1_u32 << shift))
-}
-
 /// The finalizers that no built-in controller removes.
 pub(crate) fn foreign_finalizers(object: &Value) -> Vec<&str> {
     let own = [

@@ -3,13 +3,14 @@
 use anyhow::{Context as _, ensure};
 use http::Method;
 use jiff::{SignedDuration, Timestamp};
+use kijabi_common::size::binary_size;
 use kijabi_model::pod_resources::amount;
 use serde::{Deserialize, Serialize};
 
 use crate::resources::{CLAIMS, Catalog, VOLUMES};
 use crate::session::{Session, code_of, with_query};
 use crate::terminal::{self, Screen, Tone};
-use crate::{cli, objects, suggested, times};
+use crate::{cli, suggested, times};
 
 pub(crate) const PATH: &str = "/history/trash";
 
@@ -146,10 +147,7 @@ pub(crate) async fn run(args: cli::Trash) -> anyhow::Result<()> {
         return terminal::print_line(&format!("The trash is off; to turn it on: {}", turn_on()));
     }
     if args.budget.is_some() {
-        terminal::print_line(&format!(
-            "Secrets may take {}.",
-            objects::size(contents.budget_bytes)
-        ))?;
+        terminal::print_line(&format!("Secrets may take {}.", binary_size(contents.budget_bytes)))?;
     } else if count == 0 && args.keep.is_none() {
         terminal::print_line("Nothing here that you may see.")?;
     }
@@ -171,7 +169,7 @@ fn print(args: &cli::Trash, items: &[Item]) -> anyhow::Result<()> {
         screen
             .put(Tone::Faint, times::show(item.time))
             .put(Tone::Plain, format!("  {} ", item.namespace));
-        let (size, end) = (objects::size(item.bytes), times::show(item.expires));
+        let (size, end) = (binary_size(item.bytes), times::show(item.expires));
         screen
             .put(Tone::Bold, object)
             .line(Tone::Plain, format!(" {how}, {size}, kept until {end}"));

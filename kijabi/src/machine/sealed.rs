@@ -85,13 +85,8 @@ impl std::str::FromStr for CertificateKey {
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
         let wrong = "the certificate key is not 64 hexadecimal digits";
-        ensure!(text.len() == 64 && text.is_ascii(), wrong);
-        let mut key = [0; 32];
-        for (byte, digits) in key.iter_mut().zip(text.as_bytes().chunks(2)) {
-            let digits = std::str::from_utf8(digits).context(wrong)?;
-            *byte = u8::from_str_radix(digits, 16).context(wrong)?;
-        }
-        Ok(Self(key))
+        let bytes = base16ct::mixed::decode_vec(text).ok();
+        bytes.and_then(|it| it.try_into().ok()).map(Self).context(wrong)
     }
 }
 

@@ -133,7 +133,7 @@ async fn print(data: &Path, output: Output) -> anyhow::Result<()> {
         words.extend(paths.iter().map(|it| format!("at {it}")));
         words.extend(of_cluster.map(|it| format!("[the cluster's: {it}]")));
         words.extend(after_restart.map(|it| format!("[after a restart: {it}]")));
-        rows.push(vec![name.into(), source.into(), words.join(" ")]);
+        rows.push(vec![name, source.into(), words.join(" ")]);
     }
     say(format_args!("{}", columns(&rows, 2, 0..0).join("\n")));
     if !notes.is_empty() {

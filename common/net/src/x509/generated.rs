@@ -1,6 +1,5 @@
 //! Compares the verifier with Go's on generated chains. `go/verdicts.txt` has the verdicts of Go 1.27.
 
-use std::fmt::Write as _;
 use std::process::Command;
 
 use rcgen::{CertificateParams, CustomExtension, DnType, Issuer, KeyPair};
@@ -173,7 +172,7 @@ impl Chain {
         let mut line = self.host.unwrap_or("-").to_owned();
         for certificate in &self.certificates {
             line.push(' ');
-            certificate.iter().for_each(|byte| write!(line, "{byte:02x}").unwrap());
+            line.push_str(&base16ct::lower::encode_string(certificate));
         }
         line
     }

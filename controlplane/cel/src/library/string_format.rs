@@ -8,6 +8,7 @@ use crate::functions::{Context, Definition};
 use crate::meter::{Fault, Meter};
 use crate::value::collection::{List, Map};
 use crate::value::{Outcome, Value};
+use base16ct::{lower, upper};
 use kijabi_model::field::go_quoted;
 
 pub(super) const TABLE: &[Definition] =
@@ -169,11 +170,7 @@ fn radix(value: &Value<'_>, write: fn(u64) -> String) -> String {
 }
 
 fn hex(bytes: &[u8], ch: char) -> String {
-    let mut out = String::with_capacity(bytes.len() * 2);
-    for byte in bytes {
-        let _ = if ch == 'x' { write!(out, "{byte:02x}") } else { write!(out, "{byte:02X}") };
-    }
-    out
+    if ch == 'x' { lower::encode_string(bytes) } else { upper::encode_string(bytes) }
 }
 
 fn non_finite(number: f64) -> Option<String> {

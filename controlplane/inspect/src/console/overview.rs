@@ -1,6 +1,7 @@
 //! The first page: what is wrong, a row of cards, the workloads, and the newest changes.
 
 use anyhow::Context as _;
+use kijabi_common::size::binary_size;
 use kijabi_model::look::Look as _;
 use maud::{Markup, html};
 use serde_json::Value;
@@ -126,11 +127,12 @@ fn history(page: &Page<'_>) -> Card {
     if let Some(reason) = &extent.stopped {
         return Ok((Health::Bad, "Stopped".to_owned(), reason.clone()));
     }
-    let (used, budget) = (extent.bytes as f64 / f64::from(1_u32 << 20), extent.budget_bytes >> 20);
+    let used = binary_size(extent.bytes as i64);
+    let budget = binary_size(extent.budget_bytes as i64);
     let gaps = match extent.gaps.len() {
         0 => "no gaps".to_owned(),
         gaps => format!("gaps: {gaps}"),
     };
     let length = times::length(extent.now.duration_since(extent.begins));
-    Ok((Health::Good, length, format!("{used:.1} of {budget} MiB, {gaps}")))
+    Ok((Health::Good, length, format!("{used} of {budget}, {gaps}")))
 }

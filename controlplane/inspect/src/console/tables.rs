@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures::future::join_all;
+use kijabi_common::size::binary_size;
 use kijabi_model::look::Look as _;
 use kijabi_model::pod_resources::amount;
 use maud::{Markup, html};
@@ -14,7 +15,7 @@ use super::layout::{Page, badge, class};
 use super::lists::Items;
 use super::usage::{Usage, amounts};
 use crate::limits;
-use crate::objects::{Health, size};
+use crate::objects::Health;
 use crate::session::code_of;
 use crate::why::Survey;
 
@@ -228,8 +229,8 @@ pub(super) async fn nodes_view(page: &Page<'_>) -> anyhow::Result<Markup> {
                     (machine.allocatable.text("cpu"))
                 }
                 td.number {
-                    @if let Some((_, used)) = usage.get(&[node]) { meter value=(used) max=(memory) high=(memory - memory / 10) {} " " (size(used)) " of " }
-                    (size(memory))
+                    @if let Some((_, used)) = usage.get(&[node]) { meter value=(used) max=(memory) high=(memory - memory / 10) {} " " (binary_size(used)) " of " }
+                    (binary_size(memory))
                 }
                 td { (machine.version) }
                 td.number { (page.age(node.created)) }

@@ -3,10 +3,11 @@
 use std::collections::HashSet;
 
 use jiff::SignedDuration;
+use kijabi_common::size::binary_size;
 use maud::{Markup, html};
 
 use super::layout::{Page, badge, command};
-use crate::objects::{self, Health};
+use crate::objects::Health;
 use crate::resources::VOLUMES;
 use crate::trash::{Contents, Item, turn_on};
 use crate::{suggested, terminal, times};
@@ -48,7 +49,7 @@ pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
                 td { (object(item)) @if !item.node.is_empty() { " " span.faint { "on " (item.node) } } }
                 td { (item.namespace) }
                 td { @if item.overwritten { (badge(Health::Waiting, "overwritten")) } @else { (badge(Health::Bad, "deleted")) } }
-                td.number { (objects::size(item.bytes)) }
+                td.number { (binary_size(item.bytes)) }
                 td.number { (page.age(Some(item.time))) }
                 td.number { (times::length(item.expires.duration_since(page.now()))) }
                 td { @if let Some(line) = way_back(item, *is_newest) { (command(&line)) } }

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use kijabi_common::size::binary_size;
 use kijabi_model::look::Look as _;
 use kijabi_model::pod_resources::amount;
 use maud::{Markup, html};
@@ -10,7 +11,7 @@ use serde_json::Value;
 
 use super::item::Item;
 use super::layout::Page;
-use crate::objects::{self, meta};
+use crate::objects::meta;
 use crate::session::api_path;
 
 /// A node that does not answer must not hold up the page.
@@ -53,7 +54,7 @@ impl Usage {
         let (cpu, memory) = self.get(items).unzip();
         html! {
             td.number { @if let Some(cpu) = cpu { (cpu) "m" } }
-            td.number { @if let Some(memory) = memory { (objects::size(memory)) } }
+            td.number { @if let Some(memory) = memory { (binary_size(memory)) } }
         }
     }
 }

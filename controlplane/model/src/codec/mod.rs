@@ -209,10 +209,7 @@ fn summary(body: &[u8]) -> String {
     match start {
         [] => "<empty>".into(),
         [b'{', ..] => format!("{}{more}", String::from_utf8_lossy(start)),
-        _ => {
-            let hex: Vec<_> = start.iter().map(|byte| format!("{byte:02x}")).collect();
-            format!("{}{more}", hex.concat())
-        }
+        _ => format!("{}{more}", base16ct::lower::encode_string(start)),
     }
 }
 

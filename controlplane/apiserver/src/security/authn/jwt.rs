@@ -204,9 +204,9 @@ mod tests {
         let keys = TokenKeys::new(&pem).unwrap();
         let jwk = &keys.jwks()[0];
         let bytes = |name: &str| URL_SAFE_NO_PAD.decode(jwk[name].as_str().unwrap()).unwrap();
-        let modulus: Vec<_> = bytes("n").iter().map(|byte| format!("{byte:02X}")).collect();
+        let modulus = base16ct::upper::encode_string(&bytes("n"));
         let shown = openssl("rsa -in key.pem -noout -modulus", &pem);
-        assert_eq!(shown.trim(), format!("Modulus={}", modulus.concat()));
+        assert_eq!(shown.trim(), format!("Modulus={modulus}"));
         assert_eq!(
             (bytes("e"), &jwk["kty"], &jwk["alg"]),
             (vec![1, 0, 1], &"RSA".into(), &"RS256".into())
