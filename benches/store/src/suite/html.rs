@@ -1,6 +1,6 @@
 //! The report: one HTML file that needs no script and no other file.
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::results::{Figure, GENERATOR_NOTE, Results, Series, number, peer_of, range};
 use super::summary::{COLUMNS, Load, RULE, Summary, advantage};
@@ -27,7 +27,7 @@ pub(super) fn report(results: &Results) -> anyhow::Result<String> {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
-            head { meta charset="utf-8"; title { "Kijabi benchmarks" } style { (PreEscaped(STYLE)) } }
+            head { meta charset="utf-8"; title { "Kijabi benchmarks" } style { (Html::from_already_escaped_const(STYLE)) } }
             body {
                 h1 { "Kijabi benchmarks" }
                 @if !results.problems.is_empty() {
@@ -54,7 +54,7 @@ pub(super) fn report(results: &Results) -> anyhow::Result<String> {
 }
 
 /// The chart of all ratios: a row for each load, on a logarithmic axis.
-fn ratios(summary: &Summary<'_>) -> Markup {
+fn ratios(summary: &Summary<'_>) -> Html {
     html! {
         @for headline in &summary.headlines { p { b { (headline) } } }
         @if !summary.loads.is_empty() {
@@ -90,7 +90,7 @@ fn position(advantage: f64) -> f64 {
     ((1.0 + offset) * RATIO_WIDTH / 2.0).round()
 }
 
-fn bars(load: &Load<'_>) -> Markup {
+fn bars(load: &Load<'_>) -> Html {
     let ends = COLUMNS.iter().zip(COLORS).filter_map(|((metric, _), color)| {
         Some((position(advantage(*metric, load.ratio(*metric)?)), color))
     });
@@ -107,7 +107,7 @@ fn bars(load: &Load<'_>) -> Markup {
     }
 }
 
-fn section(subject: &str, figures: &[Figure]) -> anyhow::Result<Markup> {
+fn section(subject: &str, figures: &[Figure]) -> anyhow::Result<Html> {
     let mut titles: Vec<_> =
         figures.iter().filter_map(|it| Some(&it.meaning.point.as_ref()?.0)).collect();
     titles.sort();
@@ -130,11 +130,11 @@ fn section(subject: &str, figures: &[Figure]) -> anyhow::Result<Markup> {
                 }
             }
         }
-        div.charts { @for svg in charts { (PreEscaped(svg)) } }
+        div.charts { @for svg in charts { (Html::from_already_escaped(svg)) } }
     })
 }
 
-fn spread(figure: &Figure) -> Markup {
+fn spread(figure: &Figure) -> Html {
     let top = range(&figure.ours.values).1.max(range(&figure.peer.values).1).max(f64::MIN_POSITIVE);
     html! {
         svg width=(SPREAD_WIDTH + 8.0) height="20" {

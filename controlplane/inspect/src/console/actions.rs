@@ -1,6 +1,6 @@
 //! The Actions page: one row per user command, newest first, with the command that undoes it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::changes::{colour, entry, with_objects};
 use super::layout::{Page, badge, command};
@@ -11,7 +11,7 @@ use crate::{limits, times};
 const LISTED_MAX: usize = 20;
 const DIFFERENCES_MAX: usize = 3;
 
-pub(super) async fn list(page: &Page<'_>, filter: Filter) -> anyhow::Result<Markup> {
+pub(super) async fn list(page: &Page<'_>, filter: Filter) -> anyhow::Result<Html> {
     let extent = page.extent.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))?;
     let brief =
         Filter { without_objects: true, ..filter.clone().omitting("status,events,programs") };
@@ -54,7 +54,7 @@ pub(super) async fn list(page: &Page<'_>, filter: Filter) -> anyhow::Result<Mark
     })
 }
 
-fn line(page: &Page<'_>, action: &[Change]) -> Markup {
+fn line(page: &Page<'_>, action: &[Change]) -> Html {
     let first = &action[0];
     let end = action.iter().map(|it| it.time).max().unwrap_or(first.time);
     let others = action.iter().map(Change::key).collect::<std::collections::HashSet<_>>().len() - 1;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kijabi_common::clock::{self, Instant};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::sync::Mutex;
 
 use super::layout::{Page, badge, class, command};
@@ -32,7 +32,7 @@ impl Surveys {
     }
 }
 
-pub(super) fn reason(reason: &Reason) -> Markup {
+pub(super) fn reason(reason: &Reason) -> Html {
     let line = reason.command.as_deref().unwrap_or_default();
     html! {
         p { (reason.text.strip_suffix(line).unwrap_or(&reason.text)) @if !line.is_empty() { (command(line)) } }
@@ -40,7 +40,7 @@ pub(super) fn reason(reason: &Reason) -> Markup {
     }
 }
 
-pub(super) async fn list(page: &Page<'_>) -> anyhow::Result<Markup> {
+pub(super) async fn list(page: &Page<'_>) -> anyhow::Result<Html> {
     let (survey, route) = (page.survey().await?, &page.route);
     let (diagnosis, (findings, pager)) = (survey.diagnosis(), page.paged(&survey.findings));
     Ok(html! {
@@ -58,7 +58,7 @@ pub(super) async fn list(page: &Page<'_>) -> anyhow::Result<Markup> {
 }
 
 /// A row that expands to the cause's details.
-fn line(page: &Page<'_>, finding: &Finding, (health, word): (Health, &str)) -> Markup {
+fn line(page: &Page<'_>, finding: &Finding, (health, word): (Health, &str)) -> Html {
     let Finding { namespace, affects, .. } = finding;
     html! {
         details.row data-key={ (namespace) " " (finding.key) } {

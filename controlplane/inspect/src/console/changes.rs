@@ -1,6 +1,6 @@
 //! The Changes page: changes with their diffs, newest first.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::actions;
 use super::layout::{Page, badge, command, or_error, section};
@@ -10,7 +10,7 @@ use crate::history_api::{Change, Changes, Filter, Operation};
 use crate::objects::Health;
 use crate::{history, limits, times};
 
-pub(super) async fn view(page: &Page<'_>) -> Markup {
+pub(super) async fn view(page: &Page<'_>) -> Html {
     let filter = Filter { namespace: page.route.namespace.clone(), ..Filter::default() };
     let is_all = page.route.tab == "all";
     let content = if is_all {
@@ -29,7 +29,7 @@ pub(super) async fn view(page: &Page<'_>) -> Markup {
     section("Changes", Ok(content))
 }
 
-pub(super) async fn list(page: &Page<'_>, filter: Filter, most: usize) -> anyhow::Result<Markup> {
+pub(super) async fn list(page: &Page<'_>, filter: Filter, most: usize) -> anyhow::Result<Html> {
     let extent = page.extent.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))?;
     let is_shown = |it: &Change| {
         history::is_shown_by_default(it, &filter)
@@ -82,7 +82,7 @@ pub(super) fn colour(change: &Change) -> Health {
     }
 }
 
-pub(super) fn entry(page: &Page<'_>, change: &Change, with_undo: bool) -> Markup {
+pub(super) fn entry(page: &Page<'_>, change: &Change, with_undo: bool) -> Html {
     let rows = history::difference(change, false);
     let class = |mark: Mark| match mark {
         Mark::Hunk => "place",

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kijabi_model::look::Look as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::layout::{Page, badge, section};
@@ -15,7 +15,7 @@ use crate::session::with_query;
 
 const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1";
 
-pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
+pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Html> {
     let catalog = page.catalog().await?;
     if !page.route.tab.is_empty() {
         let resource = catalog.named(&page.route.tab)?;
@@ -56,7 +56,7 @@ pub(super) fn word(health: Health) -> &'static str {
     }
 }
 
-async fn table(page: &Page<'_>, resource: &Resource) -> anyhow::Result<Markup> {
+async fn table(page: &Page<'_>, resource: &Resource) -> anyhow::Result<Html> {
     let path = resource.target(&page.route.namespace, "").path();
     let path = with_query(&path, &[("limit", &limits::OBJECTS_LISTED.to_string())]);
     let (table, survey) = tokio::join!(page.session.bytes(&path, TABLE), page.survey());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use http::StatusCode;
 use jiff::Timestamp;
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::lists::Items;
 use super::route::Route;
@@ -79,7 +79,7 @@ impl Page<'_> {
     }
 
     /// This page's share of the rows, and links to the other pages.
-    pub(super) fn paged<'r, T>(&self, rows: &'r [T]) -> (&'r [T], Markup) {
+    pub(super) fn paged<'r, T>(&self, rows: &'r [T]) -> (&'r [T], Html) {
         let last = rows.len().saturating_sub(1) / limits::ROWS;
         let page = self.route.page.min(last);
         let (from, to) = (page * limits::ROWS, rows.len().min((page + 1) * limits::ROWS));
@@ -106,27 +106,27 @@ pub(super) fn class(health: Health) -> &'static str {
     }
 }
 
-pub(super) fn badge(health: Health, text: &str) -> Markup {
+pub(super) fn badge(health: Health, text: &str) -> Html {
     html! { span class={ "badge " (class(health)) } { (text) } }
 }
 
 /// A line to copy into a terminal.
-pub(super) fn command(line: &str) -> Markup {
+pub(super) fn command(line: &str) -> Html {
     html! { code.command title="Click to copy" { (line) } }
 }
 
 /// The markup, or an error message in its place.
-pub(super) fn or_error(result: anyhow::Result<Markup>) -> Markup {
+pub(super) fn or_error(result: anyhow::Result<Html>) -> Html {
     result.unwrap_or_else(|error| html! { p.error { (format!("{error:#}")) } })
 }
 
-pub(super) fn section(title: &str, content: anyhow::Result<Markup>) -> Markup {
+pub(super) fn section(title: &str, content: anyhow::Result<Html>) -> Html {
     html! { section { h2 { (title) } (or_error(content)) } }
 }
 
 /// With the status 503 if the cluster does not answer. The script then keeps the last page, and marks
 /// it as old.
-pub(super) async fn page(console: &Console, route: Route) -> (StatusCode, Markup) {
+pub(super) async fn page(console: &Console, route: Route) -> (StatusCode, Html) {
     let extent = tokio::time::timeout(limits::SILENCE_TIMEOUT, Extent::fetch(&console.session));
     let silence = || format!("no answer from {}", console.session.server);
     let extent = extent.await.with_context(silence).flatten();
@@ -164,7 +164,7 @@ pub(super) async fn page(console: &Console, route: Route) -> (StatusCode, Markup
     (StatusCode::OK, frame(&page, &namespaces, &or_error(content)))
 }
 
-fn frame(page: &Page<'_>, namespaces: &Items, content: &Markup) -> Markup {
+fn frame(page: &Page<'_>, namespaces: &Items, content: &Html) -> Html {
     let route = &page.route;
     let is_past = !route.at.is_empty();
     let is_listed = namespaces.iter().any(|it| it.name() == route.namespace);
@@ -211,7 +211,7 @@ fn frame(page: &Page<'_>, namespaces: &Items, content: &Markup) -> Markup {
     }
 }
 
-fn clock(page: &Page<'_>) -> Markup {
+fn clock(page: &Page<'_>) -> Html {
     let extent = match &page.extent {
         Ok(extent) => extent,
         Err(error) => {

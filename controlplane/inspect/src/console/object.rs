@@ -3,7 +3,7 @@
 use anyhow::{Context as _, ensure};
 use jiff::SignedDuration;
 use kijabi_model::look::Look as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::layout::{Page, class, or_error, section};
@@ -15,7 +15,7 @@ use crate::resources::{Catalog, Target};
 use crate::trace::{self, Step};
 use crate::{limits, times, why, yaml_lines};
 
-pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
+pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Html> {
     let (route, session) = (&page.route, &page.session);
     let mut parts = route.object.splitn(3, '/').map(str::to_owned);
     let [resource, namespace, name] = std::array::from_fn(|_| parts.next().unwrap_or_default());
@@ -67,7 +67,7 @@ async fn verdict(
     catalog: &Catalog,
     target: &Target,
     object: Option<&Value>,
-) -> anyhow::Result<Markup> {
+) -> anyhow::Result<Html> {
     let diagnosis = Box::pin(why::diagnose(&page.session, catalog, target, object)).await?;
     Ok(html! {
         div class={ "verdict " (class(diagnosis.health())) } {
@@ -78,7 +78,7 @@ async fn verdict(
     })
 }
 
-async fn pods(page: &Page<'_>, target: &Target, object: &Value) -> anyhow::Result<Markup> {
+async fn pods(page: &Page<'_>, target: &Target, object: &Value) -> anyhow::Result<Html> {
     let mut rows;
     if target.is("nodes") {
         rows = page.list("v1", &page.route.namespace, "pods").await?;
@@ -101,7 +101,7 @@ async fn pods(page: &Page<'_>, target: &Target, object: &Value) -> anyhow::Resul
 }
 
 /// A waterfall chart. The scale is logarithmic, or a day of running would hide the startup.
-async fn timeline(page: &Page<'_>, catalog: &Catalog, target: &Target) -> anyhow::Result<Markup> {
+async fn timeline(page: &Page<'_>, catalog: &Catalog, target: &Target) -> anyhow::Result<Html> {
     let trace =
         trace::trace_pod(&page.session, catalog, target, limits::CHANGES_READ_FOR_PAGE).await?;
     let width = |step: &Step| (step.took_millis as f64 / 50.0).ln_1p();
@@ -129,7 +129,7 @@ async fn timeline(page: &Page<'_>, catalog: &Catalog, target: &Target) -> anyhow
     })
 }
 
-async fn log(page: &Page<'_>, pod: Option<&Value>) -> anyhow::Result<Markup> {
+async fn log(page: &Page<'_>, pod: Option<&Value>) -> anyhow::Result<Html> {
     ensure!(page.session.at.is_none(), "logs are not kept in the history");
     let pod = pod.context("the pod does not exist")?;
     let names: Vec<&str> = objects::containers(pod).map(|it| it.text("name")).collect();
@@ -155,7 +155,7 @@ async fn log(page: &Page<'_>, pod: Option<&Value>) -> anyhow::Result<Markup> {
 }
 
 /// The last lines that contain `search`, ignoring case.
-fn log_lines(log: &str, search: &str) -> Markup {
+fn log_lines(log: &str, search: &str) -> Html {
     // Only ASCII, so that positions stay the same.
     let wanted = search.to_ascii_lowercase();
     let found: Vec<_> = log
@@ -173,7 +173,7 @@ fn log_lines(log: &str, search: &str) -> Markup {
     }
 }
 
-fn manifest(object: &Value) -> Markup {
+fn manifest(object: &Value) -> Html {
     let lines = yaml_lines::lines(Some(object));
     html! {
         pre.manifest {

@@ -3,7 +3,7 @@
 use anyhow::Context as _;
 use kijabi_common::size::binary_size;
 use kijabi_model::look::Look as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::item::Item;
@@ -22,7 +22,7 @@ const CHANGES: usize = 5;
 /// Its colour, its figure, and a line below.
 type Card = anyhow::Result<(Health, String, String)>;
 
-pub(super) async fn view(page: &Page<'_>) -> Markup {
+pub(super) async fn view(page: &Page<'_>) -> Html {
     let filter = Filter { namespace: page.route.namespace.clone(), ..Filter::default() };
     let (causes, running, nodes, components, changes) = tokio::join!(
         causes::list(page),

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use kijabi_common::size::binary_size;
 use kijabi_model::look::Look as _;
 use kijabi_model::pod_resources::amount;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::item::Item;
 use super::kinds::word;
@@ -111,7 +111,7 @@ impl Running {
     }
 }
 
-pub(super) async fn workloads_view(page: &Page<'_>) -> anyhow::Result<Markup> {
+pub(super) async fn workloads_view(page: &Page<'_>) -> anyhow::Result<Html> {
     let running = Running::fetch(page).await?;
     let mut rows = running.workloads();
     rows.retain(|it| {
@@ -121,7 +121,7 @@ pub(super) async fn workloads_view(page: &Page<'_>) -> anyhow::Result<Markup> {
     Ok(html! { section { h2 { "Workloads" } (workloads(page, &running.usage, rows)) (pager) } })
 }
 
-pub(super) fn workloads(page: &Page<'_>, usage: &Usage, rows: &[Workload<'_>]) -> Markup {
+pub(super) fn workloads(page: &Page<'_>, usage: &Usage, rows: &[Workload<'_>]) -> Html {
     html! {
         table {
             thead { tr {
@@ -158,13 +158,13 @@ pub(super) fn workloads(page: &Page<'_>, usage: &Usage, rows: &[Workload<'_>]) -
     }
 }
 
-pub(super) async fn pods_view(page: &Page<'_>) -> anyhow::Result<Markup> {
+pub(super) async fn pods_view(page: &Page<'_>) -> anyhow::Result<Html> {
     let mut rows = page.list("v1", &page.route.namespace, "pods").await?;
     rows.retain(|it| page.route.matches_search(&[it.name(), it.namespace(), &it.node, &it.state]));
     Ok(html! { section { h2 { "Pods" } (pods(page, rows).await) } })
 }
 
-pub(super) async fn pods(page: &Page<'_>, mut rows: Items) -> Markup {
+pub(super) async fn pods(page: &Page<'_>, mut rows: Items) -> Html {
     let usage = Usage::fetch(page, &page.route.namespace, "pods").await;
     rows.sort_by_key(|pod| pod.health);
     let (rows, pager) = page.paged(&rows);
@@ -192,7 +192,7 @@ pub(super) async fn pods(page: &Page<'_>, mut rows: Items) -> Markup {
     }
 }
 
-pub(super) async fn nodes_view(page: &Page<'_>) -> anyhow::Result<Markup> {
+pub(super) async fn nodes_view(page: &Page<'_>) -> anyhow::Result<Html> {
     let mut rows = page.list("v1", "", "nodes").await?;
     rows.retain(|it| page.route.matches_search(&[it.name(), &it.state]));
     rows.sort_by_key(|it| (it.health, !it.machine.as_ref().is_some_and(|it| it.is_master)));

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use futures::future::join_all;
 use jiff::Timestamp;
 use kijabi_model::look::Look as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::layout::{Page, class, section};
@@ -70,7 +70,7 @@ struct Timeline {
     open: BTreeMap<(MarkKind, String, String), (LaneKey, Mark)>,
 }
 
-pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
+pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Html> {
     let extent = page.extent.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))?;
     let (span, minutes) = SPANS.into_iter().find(|it| it.0 == page.route.tab).unwrap_or(SPANS[1]);
     let (from, to) = (times::shifted(page.now(), -60_000 * minutes).max(extent.begins), page.now());
@@ -266,7 +266,7 @@ impl Timeline {
         }
     }
 
-    fn draw(&self, page: &Page<'_>) -> Markup {
+    fn draw(&self, page: &Page<'_>) -> Html {
         let mut lanes: Vec<_> = self
             .lanes
             .iter()

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use jiff::SignedDuration;
 use kijabi_common::size::binary_size;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::layout::{Page, badge, command};
 use crate::objects::Health;
@@ -20,7 +20,7 @@ fn object(item: &Item) -> String {
     }
 }
 
-pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
+pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Html> {
     anyhow::ensure!(page.session.at.is_none(), "the trash exists only in the present");
     let mut contents =
         Contents::fetch(&page.session, &[("namespace", &page.route.namespace)]).await?;

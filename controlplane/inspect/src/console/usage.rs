@@ -6,7 +6,7 @@ use std::time::Duration;
 use kijabi_common::size::binary_size;
 use kijabi_model::look::Look as _;
 use kijabi_model::pod_resources::amount;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::item::Item;
@@ -50,7 +50,7 @@ impl Usage {
     }
 
     /// Two cells of a table.
-    pub(super) fn cells(&self, items: &[&Item]) -> Markup {
+    pub(super) fn cells(&self, items: &[&Item]) -> Html {
         let (cpu, memory) = self.get(items).unzip();
         html! {
             td.number { @if let Some(cpu) = cpu { (cpu) "m" } }
