@@ -5,13 +5,8 @@ use std::path::Path;
 
 use super::{files, root};
 
-/// Addresses below `docs/` that released programs or their files print.
-const RELEASED: [&str; 4] = [
-    "cluster.md",
-    "design/building.md#the-profile",
-    "migrate.md#encrypted-secrets",
-    "monitoring.md",
-];
+/// Addresses below `docs/` that the last release or its files print.
+const RELEASED: [&str; 1] = ["design/building.md#the-profile"];
 
 fn read(page: &Path) -> String {
     fs::read_to_string(page).expect("read a page")
@@ -57,7 +52,7 @@ fn the_index_lists_every_page() {
     let index = read(&docs.join("README.md"));
     for page in files(&docs, ".md") {
         let name = page.strip_prefix(&docs).expect("below docs").display().to_string();
-        let is_exempt = name == "README.md" || RELEASED.iter().any(|it| it.starts_with(&name));
+        let is_exempt = name == "README.md";
         assert!(is_exempt || index.contains(&format!("]({name})")), "the index lacks {name}");
     }
 }
