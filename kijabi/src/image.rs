@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use kijabi_agent::containerd::{Paths, registries};
-use kijabi_agent::image::import::import_from;
+use kijabi_agent::image::import;
 use kijabi_agent::image::reference;
 use kijabi_agent::runtime::cri::{Cri, socket_path};
 use kijabi_agent::runtime::{Image, Runtime as _};
@@ -90,7 +90,7 @@ async fn import_one(
     } else {
         std::fs::File::open(file)?
     };
-    Ok(import_from(socket, tokio::fs::File::from_std(archive), repository).await?)
+    Ok(import::import(socket, tokio::fs::File::from_std(archive), repository).await?)
 }
 
 /// One row for each tag, or for each digest of an image without tags.

@@ -50,14 +50,14 @@ fn conflicts_in(links: &Links, range: IpNet, own: &Names) -> Vec<Conflict> {
 }
 
 /// Why `nft` or the kernel refuse the table of Services, if they do. Needs root.
-pub fn nft_problem_in(family: Family) -> Option<String> {
+pub fn nft_problem(family: Family) -> Option<String> {
     let error = run("nft", &["--check", "-f", "-"], &proxy::sample_table(family))?.err()?;
     let line = error.lines().next().unwrap_or_default();
     Some(line.split_once("Error: ").map_or(line, |(_, cause)| cause).to_owned())
 }
 
 /// The name of an nftables table that refuses incoming connections by default, if there is one.
-pub fn input_filter_in(family: Family) -> Option<String> {
+pub fn input_filter(family: Family) -> Option<String> {
     let tables = ruleset::foreign_tables().ok()?;
     let filter = tables.iter().filter(|it| it.sees(family)).find(|table| {
         let refuses =

@@ -61,7 +61,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
     let shared = shared(&config, &paths, &facts, source, runtime.clone(), &host, &shutdown);
     // Static pods start at once: the API server may depend on them.
     let (node_ready, gate) = oneshot::channel();
-    let pods = tasks::spawn("pods", crate::pod::run_gated(shared.clone(), gate, shutdown.clone()));
+    let pods = tasks::spawn("pods", crate::pod::run(shared.clone(), gate, shutdown.clone()));
     let heartbeat = Heartbeat {
         client: config.client.clone(),
         facts,
@@ -81,8 +81,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
         found = network.await_node(heartbeat.register()) => found,
     };
     if let Some(server) = server {
-        let serving =
-            server.with_admin(config.admin.clone()).serve(shared.clone(), shutdown.clone());
+        let serving = server.serve(shared.clone(), shutdown.clone());
         tasks::spawn("node-server", serving);
     }
     start_eviction_and_rotation(&shared, &paths, &shutdown);
@@ -124,7 +123,7 @@ async fn bind_server(config: &Config) -> Result<Option<Bound>, Error> {
         config.node_ip.iter().chain(&config.second_node_ip).any(std::net::IpAddr::is_ipv6);
     let bind = kijabi_net::listen::widened(server.bind, has_ipv6);
     let server = crate::ServerConfig { bind, ..server.clone() };
-    Ok(Some(Bound::bind(&server).await?.delegating(config.client.clone())))
+    Ok(Some(Bound::bind(&server, config.client.clone(), config.admin.clone()).await?))
 }
 
 fn prepare_directories(config: &Config) -> Result<Paths, Error> {
@@ -154,11 +153,7 @@ async fn host(config: &Config, paths: &Paths, runtime: &Cri) -> Result<Host, Err
             logs: crate::pod_logs::VAR_LOG.directory(),
         },
         has_slices: runtime.has_systemd_cgroups().await?,
-        settings: Settings::load_over(
-            &config.settings,
-            config.settings_file.as_deref(),
-            &paths.data,
-        )?,
+        settings: Settings::load(&config.settings, config.settings_file.as_deref(), &paths.data)?,
         cloud: config.cloud.clone(),
         second_node_ip: config.second_node_ip,
         machine: Machine::read(&paths.data),

@@ -216,7 +216,7 @@ impl Network<'_> {
         let own = own.and_then(|it| it.of(family));
         let address =
             self.shared.addresses().of(family).filter(|it| own.is_none() && !it.is_loopback());
-        match Sockets::open_in(family, &self.paths.id, address) {
+        match Sockets::open(family, &self.paths.id, address) {
             Ok(sockets) => {
                 let (port, client) = (sockets.port, config.client.clone());
                 let shared = self.shared.clone();
@@ -226,8 +226,9 @@ impl Network<'_> {
                     lookups::report(client.clone(), sockets.unresolved(), pods),
                 );
                 let file = self.shared.host.settings.resolv_conf.clone();
-                sockets.forwarding_by(file.filter(|it| !it.as_os_str().is_empty())).serve_at(
+                sockets.serve(
                     service,
+                    file.filter(|it| !it.as_os_str().is_empty()),
                     client,
                     &config.cluster_domain,
                     directory.clone(),

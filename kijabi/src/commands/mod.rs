@@ -176,9 +176,9 @@ async fn bench_dns(
     let directory = kijabi_network::services::Directory::new();
     directory.follow(&client, &shutdown);
     let id = format!("{:08x}", std::process::id());
-    let sockets = kijabi_network::dns::Sockets::open_in(Family::V4, &id, None)?;
+    let sockets = kijabi_network::dns::Sockets::open(Family::V4, &id, None)?;
     process::say(format_args!("port {}", sockets.port));
-    sockets.serve_at(Family::V4.localhost(), client, "cluster.local", directory, &shutdown);
+    sockets.serve(Family::V4.localhost(), None, client, "cluster.local", directory, &shutdown);
     shutdown.wait().await;
     Ok(())
 }

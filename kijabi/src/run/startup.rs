@@ -95,7 +95,7 @@ pub(crate) fn check(data: &Path) -> anyhow::Result<Vec<anyhow::Error>> {
         ensure!(!ports[..index].contains(port), "machine.yaml uses the port {port} twice");
     }
     with_default(NoSubscriber::new(), || {
-        kijabi_agent::node::settings::Settings::load_over(&now.components.kubelet, None, &agent)
+        kijabi_agent::node::settings::Settings::load(&now.components.kubelet, None, &agent)
     })?;
     let Some(plane) = &settings.control_plane else {
         return store_marker::check_worker(data).map(|()| Vec::new());

@@ -58,14 +58,14 @@ pub(super) fn check(
     if crate::run::privileges::problem().is_some() {
         return;
     }
-    if let Some(cause) = pods.families().iter().find_map(preflight::nft_problem_in) {
+    if let Some(cause) = pods.families().iter().find_map(preflight::nft_problem) {
         let text = format!(
             "nft cannot load the rules for Services ({cause}); install nftables 1.0.6 or newer, and \
              a kernel with nf_tables and its modules for NAT, fib, numgen and reject"
         );
         add(true, "Nftables", text);
     }
-    if let Some(table) = pods.families().iter().find_map(preflight::input_filter_in) {
+    if let Some(table) = pods.families().iter().find_map(preflight::input_filter) {
         let plane = settings.control_plane.iter();
         let ports = plane.flat_map(|it| [it.bind_port, it.store_client_port, it.store_peer_port]);
         let ports: Vec<_> = ports.chain([settings.kubelet_port]).map(|it| it.to_string()).collect();

@@ -76,7 +76,6 @@ pub struct Sockets {
     tcp: TcpListener,
     /// The port of all sockets.
     pub port: u16,
-    resolv_conf: Option<std::path::PathBuf>,
     unresolved: Arc<Unresolved>,
 }
 
@@ -93,7 +92,7 @@ struct Server {
 impl Sockets {
     /// Binds the same port after each restart if possible, because conntrack keeps sending existing
     /// flows there. `id` distinguishes agents on one machine.
-    pub fn open_in(family: Family, id: &str, node_ip: Option<IpAddr>) -> io::Result<Self> {
+    pub fn open(family: Family, id: &str, node_ip: Option<IpAddr>) -> io::Result<Self> {
         let number = u32::from_str_radix(id.get(..8).unwrap_or_default(), 16).unwrap_or_default();
         let first = PORTS.start + (number % PORTS.len() as u32) as u16;
         (first..PORTS.end)
@@ -134,15 +133,8 @@ impl Sockets {
             udp,
             tcp: TcpListener::from_std(tcp.into())?,
             port,
-            resolv_conf: None,
             unresolved: Arc::new(Unresolved::new()),
         })
-    }
-
-    /// Names the file with the upstream servers, instead of [`resolv_conf_for_pods`].
-    #[must_use]
-    pub fn forwarding_by(self, resolv_conf: Option<std::path::PathBuf>) -> Self {
-        Self { resolv_conf, ..self }
     }
 
     /// Where the server collects the names that its clients cannot resolve.
@@ -151,15 +143,17 @@ impl Sockets {
     }
 
     /// Answers until the shutdown. `service` is the address by which clients know the server.
-    pub fn serve_at(
+    /// `resolv_conf` names the file with the upstream servers, instead of [`resolv_conf_for_pods`].
+    pub fn serve(
         self,
         service: IpAddr,
+        resolv_conf: Option<std::path::PathBuf>,
         client: kube::Client,
         domain: &str,
         directory: Directory,
         shutdown: &Shutdown,
     ) {
-        let upstream = Upstream::new(service, self.resolv_conf.clone());
+        let upstream = Upstream::new(service, resolv_conf);
         upstream.clone().watch_custom(client.clone(), shutdown.clone());
         upstream.clone().watch_settings(client, shutdown.clone());
         self.serve_with(upstream, domain, directory, shutdown);

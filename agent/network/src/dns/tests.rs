@@ -35,7 +35,7 @@ async fn other_server() -> (SocketAddr, Arc<AtomicUsize>) {
 async fn server(directory: Directory) -> (SocketAddr, Arc<AtomicUsize>, Shutdown) {
     let (other, count) = other_server().await;
     let shutdown = Shutdown::new();
-    let sockets = Sockets::open_in(Family::V4, "0badcafe", None).unwrap();
+    let sockets = Sockets::open(Family::V4, "0badcafe", None).unwrap();
     let address = SocketAddr::from((Family::V4.localhost(), sockets.port));
     let upstream = Upstream::new(Family::V4.unspecified(), None);
     upstream.configure(&[("upstreamNameservers".into(), json!([other]).to_string())].into());

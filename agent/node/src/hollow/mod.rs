@@ -172,7 +172,7 @@ async fn node(
     if config.watches_network {
         watch_like_a_worker(&config.client, &shared.node.name, &shutdown);
     }
-    tokio::join!(heartbeat.run(shutdown.clone()), crate::pod::run(shared, shutdown));
+    tokio::join!(heartbeat.run(shutdown.clone()), crate::pod::run(shared, async {}, shutdown));
 }
 
 /// Opens the watches of `kijabi run` on a worker, besides those of its pods and their objects.

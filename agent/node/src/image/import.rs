@@ -22,19 +22,14 @@ const COMPRESSIONS: [(&[u8], &str); 5] = [
     (b"\x04\x22\x4d\x18", "lz4"),
 ];
 
-/// Imports the archive `tar` (see [`super::build`]) into the containerd behind `socket`.
-pub async fn import(socket: &Path, tar: &[u8]) -> Result<(), Error> {
-    import_from(socket, tar, None).await.map(drop)
-}
-
 /// Imports into the containerd that an agent runs under `data_dir`.
 pub async fn import_into(data_dir: &Path, tar: &[u8]) -> Result<(), Error> {
-    import(&crate::paths::Paths::new(data_dir).socket, tar).await
+    import(&crate::paths::Paths::new(data_dir).socket, tar, None).await.map(drop)
 }
 
 /// Imports a Docker or OCI archive, compressed or not, and returns the names of its images.
 /// `repository` completes the names of an OCI archive that has only tags.
-pub async fn import_from(
+pub async fn import(
     socket: &Path,
     mut archive: impl AsyncRead + Unpin,
     repository: Option<&str>,

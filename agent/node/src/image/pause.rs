@@ -34,7 +34,7 @@ pub(crate) async fn ensure(runtime: &dyn Runtime, socket: &Path) -> Result<(), E
     let ensured = async {
         let _alone = IMPORTING.lock().await;
         if runtime.image(NAME).await?.is_none() {
-            super::import::import(socket, &build()?).await?;
+            super::import::import(socket, build()?.as_slice(), None).await?;
             // containerd's CRI service learns of it a moment later.
             while runtime.image(NAME).await?.is_none() {
                 tokio::time::sleep(Duration::from_millis(50)).await;

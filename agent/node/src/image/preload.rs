@@ -6,7 +6,6 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::import::import_from;
 use crate::Error;
 use crate::limits::PULL_MAX;
 use crate::runtime::Runtime as _;
@@ -61,7 +60,7 @@ async fn import(socket: &Path, path: &Path, before: Option<Imported>) -> Result<
         }
     }
     let archive = tokio::fs::File::open(path).await.map_err(Error::file(path))?;
-    let images = tokio::time::timeout(PULL_MAX, import_from(socket, archive, None)).await;
+    let images = tokio::time::timeout(PULL_MAX, super::import::import(socket, archive, None)).await;
     let images = images.map_err(|_| Error::config(format!("not done after {PULL_MAX:?}")))??;
     tracing::info!(file = %path.display(), ?images, "imported");
     Ok(Imported { version, images })

@@ -112,13 +112,9 @@ impl Default for CrashLoopBackOff {
 }
 
 impl Settings {
-    /// Reads `file`, or else the optional `config.yaml` in `data`, and applies the defaults.
-    pub fn load(file: Option<&Path>, data: &Path) -> Result<Self, Error> {
-        Self::load_over(&Map::new(), file, data)
-    }
-
-    /// The same with `base` for the fields that the file lacks.
-    pub fn load_over(
+    /// Reads `file`, or else the optional `config.yaml` in `data`. Fields that it lacks come from
+    /// `base`, or have their defaults.
+    pub fn load(
         base: &Map<String, Value>,
         file: Option<&Path>,
         data: &Path,

@@ -15,7 +15,7 @@ use kijabi_common::backoff::Backoff;
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::panics;
 use kijabi_common::tasks::Shutdown;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -50,20 +50,10 @@ struct Handle {
     desired: Option<Box<Pod>>,
 }
 
-/// Runs the pods of a node until `shutdown`.
-pub async fn run(shared: Arc<Shared>, shutdown: Shutdown) {
-    let (_, open) = oneshot::channel();
-    run_gated(shared, open, shutdown).await;
-}
-
-/// Like [`run`], but only static pods are started until `gate` resolves.
-pub(crate) async fn run_gated(
-    shared: Arc<Shared>,
-    gate: oneshot::Receiver<()>,
-    shutdown: Shutdown,
-) {
+/// Runs the pods of a node until `shutdown`. Only static pods start before `gate` resolves.
+pub async fn run(shared: Arc<Shared>, gate: impl Future, shutdown: Shutdown) {
     let (source, node) = (shared.source.clone(), shared.node.name.clone());
-    let mut changes = futures::stream::once(gate).flat_map(|_| source.pods(&node));
+    let mut changes = std::pin::pin!(futures::stream::once(gate).flat_map(|_| source.pods(&node)));
     let mut dispatch = Dispatch {
         changes_seen: false,
         seen: Arc::default(),

@@ -51,7 +51,6 @@ use kijabi_network::policies::Isolation;
 
 use self::backoff::{Backoff, Millis};
 pub use self::dispatch::run;
-pub(crate) use self::dispatch::run_gated;
 pub use self::resize::Actuated;
 use crate::api::ObjectSource;
 use crate::downward::DownwardContext;

@@ -67,7 +67,7 @@ impl Reporter {
             now: time::now(),
             stopping,
         };
-        let mut status = status::compute_after(self.reported(pod), view, context);
+        let mut status = status::compute(self.reported(pod), view, context);
         crate::node::addresses::show_on_pod(self.shared.host.second_node_ip, pod, &mut status);
         status
     }

@@ -38,17 +38,8 @@ pub struct Context<'a> {
     pub stopping: bool,
 }
 
-/// The pod's status as it is now.
-pub fn compute(view: View<'_>, context: Context<'_>) -> PodStatus {
-    compute_after(Reported::of(view.pod, None), view, context)
-}
-
-/// Like `compute`, with the previous status given separately.
-pub(super) fn compute_after(
-    reported: Reported<'_>,
-    view: View<'_>,
-    context: Context<'_>,
-) -> PodStatus {
+/// The pod's status as it is now. `reported` is the previous one.
+pub(super) fn compute(reported: Reported<'_>, view: View<'_>, context: Context<'_>) -> PodStatus {
     let unreported = PodStatus::default();
     let before = reported.status().unwrap_or(&unreported);
     let init =

@@ -63,7 +63,7 @@ fn computed(
         now: Timestamp::from_second(100).unwrap(),
         stopping: false,
     };
-    compute(view, context)
+    compute(Reported::of(view.pod, None), view, context)
 }
 
 fn holds(status: &PodStatus, kind: &str) -> String {

@@ -28,8 +28,7 @@ const DENIAL_TTL: Duration = Duration::from_secs(10);
 type Rejection = (StatusCode, String);
 
 pub(super) struct Auth {
-    /// Without a client only the trusted certificates are accepted.
-    client: Option<kube::Client>,
+    client: kube::Client,
     node: String,
     /// Expiry and status of reviews, by the hash of their spec.
     cache: Mutex<BTreeMap<String, (Instant, Value)>>,
@@ -37,7 +36,7 @@ pub(super) struct Auth {
 }
 
 impl Auth {
-    pub(super) fn new(client: Option<kube::Client>, node: String) -> Self {
+    pub(super) fn new(client: kube::Client, node: String) -> Self {
         Self { client, node, cache: Mutex::default(), in_flight: Semaphore::new(REVIEWS_MAX) }
     }
 
@@ -99,7 +98,6 @@ impl Auth {
 
     /// The status of a review, cached if possible; `None` if the API server gave no answer.
     async fn review(&self, api_version: &str, kind: &str, spec: Value) -> Option<Value> {
-        let Some(client) = &self.client else { return Some(Value::Null) };
         let body = json!({"apiVersion": api_version, "kind": kind, "spec": spec}).to_string();
         let key = crate::digest::hex_sha256(body.as_bytes());
         if let Some((_, status)) = self.cache.lock().get(&key).filter(|it| it.0 > clock::now()) {
@@ -111,7 +109,7 @@ impl Auth {
             .ok()?;
         let asking = async {
             let _permit = self.in_flight.acquire().await;
-            client.request::<Value>(request).await
+            self.client.request::<Value>(request).await
         };
         let answer = tokio::time::timeout(REVIEW_MAX, asking).await.ok()?;
         let answer = answer.inspect_err(|error| tracing::debug!(%error, kind, "a review failed"));

@@ -60,27 +60,23 @@ pub struct Bound {
     listener: TcpListener,
     acceptor: tokio_rustls::TlsAcceptor,
     address: SocketAddr,
-    api: Option<kube::Client>,
+    api: kube::Client,
     admin: Option<AdminHandler>,
 }
 
 impl Bound {
-    /// Reads the certificates and starts to listen.
-    pub async fn bind(config: &ServerConfig) -> Result<Self, Error> {
+    /// Reads the certificates and starts to listen. The API server behind `api` authenticates
+    /// tokens and authorizes requests.
+    pub(crate) async fn bind(
+        config: &ServerConfig,
+        api: kube::Client,
+        admin: Option<AdminHandler>,
+    ) -> Result<Self, Error> {
         let acceptor = tls::acceptor(config)?;
         let failed = |error: std::io::Error| Error::Server(format!("{}: {error}", config.bind));
         let listener = kijabi_net::listen::tcp(config.bind).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        Ok(Self { listener, acceptor, address, api: None, admin: None })
-    }
-
-    /// Has the API server behind `client` authenticate tokens and authorize requests.
-    pub fn delegating(self, client: kube::Client) -> Self {
-        Self { api: Some(client), ..self }
-    }
-
-    pub(crate) fn with_admin(self, admin: Option<AdminHandler>) -> Self {
-        Self { admin, ..self }
+        Ok(Self { listener, acceptor, address, api, admin })
     }
 
     /// Where it listens.

@@ -60,7 +60,7 @@ fn node(api: &Arc<FakeApi>, pods_max: u32, shutdown: &Shutdown) -> tokio::task::
         isolation: None,
         host: Arc::default(),
     });
-    kijabi_common::tasks::spawn("node", kijabi_agent::pod::run(shared, shutdown.clone()))
+    kijabi_common::tasks::spawn("node", kijabi_agent::pod::run(shared, async {}, shutdown.clone()))
 }
 
 fn pod(index: usize) -> Value {

@@ -14,7 +14,6 @@ use crate::state::{StateBatch, Table};
 
 impl Machine {
     /// A standby's notes on its source.
-    #[doc(hidden)]
     pub fn source_notes(&self) -> Option<&Arc<Notes>> {
         self.source_notes.as_ref()
     }
