@@ -5,7 +5,6 @@ use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestCondition,
 };
 use kijabi_credentials::CertificateRequest;
-pub(crate) use kijabi_model::well_known::CLIENT_SIGNER as CLIENT;
 
 /// The signer of kubelet client certificates.
 pub(crate) const NODE_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
@@ -115,6 +114,8 @@ fn refuse_unless(fine: bool, text: &str) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
+    use kijabi_model::well_known::CLIENT_SIGNER;
+
     use super::*;
     use crate::testing::certificate_request;
 
@@ -170,16 +171,16 @@ mod tests {
                 usages,
                 "usages did not match [digital signature key encipherment server auth]",
             ),
-            (CLIENT, &[], ("alice", "devs"), "client auth", ""),
+            (CLIENT_SIGNER, &[], ("alice", "devs"), "client auth", ""),
             (
-                CLIENT,
+                CLIENT_SIGNER,
                 &[],
                 ("alice", "devs"),
                 "server auth",
                 "invalid usage for client certificate: server auth",
             ),
             (
-                CLIENT,
+                CLIENT_SIGNER,
                 &[],
                 ("alice", "devs"),
                 "digital signature",

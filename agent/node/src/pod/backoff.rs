@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use kijabi_common::backoff;
-pub(crate) use kijabi_duration::format as go_duration;
 
 use crate::limits::{BACKOFF_FIRST, BACKOFF_MAX, BACKOFF_RESET_AFTER};
 
@@ -109,7 +108,7 @@ mod tests {
     #[test]
     fn durations_print_as_go_prints_them() {
         for (seconds, text) in [(10, "10s"), (80, "1m20s"), (300, "5m0s"), (3_600, "1h0m0s")] {
-            assert_eq!(go_duration(Duration::from_secs(seconds)), text);
+            assert_eq!(kijabi_duration::format(Duration::from_secs(seconds)), text);
         }
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Container as ApiContainer, Pod};
 pub(crate) use kijabi_client::pods::has_ended;
 
-use super::backoff::{Millis, go_duration, left};
+use super::backoff::{Millis, left};
 use super::{Local, Waiting};
 use crate::ephemeral::ephemeral_containers;
 use crate::pod_spec::{app_containers, init_containers, is_sidecar};
@@ -386,7 +386,7 @@ fn start(
                 reason: "CrashLoopBackOff".to_owned(),
                 message: format!(
                     "back-off {} restarting failed container={name} pod={}",
-                    go_duration(backoff.wait()),
+                    kijabi_duration::format(backoff.wait()),
                     pod_id(view.pod)
                 ),
             },

@@ -298,7 +298,7 @@ impl Prober {
                 ));
             }
             Err(RuntimeError::Timeout | RuntimeError::Refused { code: "DeadlineExceeded", .. }) => {
-                let (command, timeout) = (command.join(" "), super::backoff::go_duration(timeout));
+                let (command, timeout) = (command.join(" "), kijabi_duration::format(timeout));
                 return Err(
                     format!("command timed out: {command:?} timed out after {timeout}").into()
                 );

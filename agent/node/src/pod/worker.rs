@@ -19,7 +19,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::admit::Rejection;
 use super::attempts::Attempts;
-use super::backoff::go_duration;
 use super::executor::{AFTER_FAILURE, Batch, Executor, changes_sandbox};
 use super::launcher::Launcher;
 use super::mounter::Mounter;
@@ -377,7 +376,8 @@ impl Worker {
                         plan::pod_id(pod)
                     );
                     event(EventType::Warning, "BackOff", text);
-                    let wait = self.local.restarts.get(name).map(|it| go_duration(it.wait()));
+                    let wait =
+                        self.local.restarts.get(name).map(|it| kijabi_duration::format(it.wait()));
                     tracing::debug!(pod = %self.uid, name, ?wait, "crash loop");
                 }
                 "ImagePullBackOff" => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{ArgMatches, Args, FromArgMatches, Subcommand, ValueEnum};
 use kijabi_store_client::StoreFlags;
-pub(crate) use kijabi_store_client::duration;
+use kijabi_store_client::duration;
 
 /// Make load on an etcd endpoint and measure it.
 #[derive(Args, Clone, Debug)]

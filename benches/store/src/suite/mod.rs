@@ -36,6 +36,7 @@ use anyhow::Context as _;
 use futures::future::LocalBoxFuture;
 use kijabi_common::clock::{self, Instant};
 use kijabi_store_client::StoreFlags;
+use kijabi_store_client::duration;
 use tempfile::TempDir;
 
 pub use self::diff::Diff;
@@ -43,7 +44,6 @@ pub use self::results::{Metric, Sample, Side};
 use self::results::{PREVIOUS, Results};
 pub use self::store_alone::StoreAlone;
 use self::summary::Summary;
-use crate::load::args::duration;
 use crate::load::scenario::ApiServer;
 use crate::load::usage::other_programs_cpu_s;
 use crate::load::{Common, unused_flags};

@@ -192,7 +192,7 @@ mod tests {
             ("system:node:w1", NODE_CLIENT, [RENEWAL, FIRST].as_slice()),
             ("system:node:w2", NODE_CLIENT, &[FIRST]),
             ("system:bootstrap:abcdef", NODE_CLIENT, &[FIRST]),
-            ("system:node:w1", csr::CLIENT, &[]),
+            ("system:node:w1", kijabi_model::well_known::CLIENT_SIGNER, &[]),
         ] {
             let csr = signing_request(signer, user, &pem, json!({}));
             assert_eq!(grants(&csr, &request), wanted, "{user} {signer}");

@@ -38,7 +38,6 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::csr::CLIENT;
     use crate::testing::{at, signing_request, time};
 
     #[test]
@@ -55,7 +54,12 @@ mod tests {
             (status(json!([condition("Approved", 10), condition("Failed", 20)])), Some(20 + hour)),
             (issued, Some(10 + hour)),
         ] {
-            let csr = signing_request(CLIENT, "alice", "", status.clone());
+            let csr = signing_request(
+                kijabi_model::well_known::CLIENT_SIGNER,
+                "alice",
+                "",
+                status.clone(),
+            );
             assert_eq!(expires_at(&csr), end.map(at), "{status}");
         }
     }

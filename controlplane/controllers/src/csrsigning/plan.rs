@@ -2,8 +2,9 @@
 
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::jiff::SignedDuration;
+use kijabi_model::well_known::CLIENT_SIGNER;
 
-use crate::csr::{APPROVED, CLIENT, FAILED, NODE_CLIENT, NODE_SERVING, certificate, has};
+use crate::csr::{APPROVED, FAILED, NODE_CLIENT, NODE_SERVING, certificate, has};
 
 /// Twice the backdating.
 const LIFETIME_MIN: SignedDuration = SignedDuration::from_mins(10);
@@ -12,7 +13,8 @@ const LIFETIME_MIN: SignedDuration = SignedDuration::from_mins(10);
 pub(super) fn is_due(csr: &CertificateSigningRequest) -> bool {
     // Differs from Kubernetes: `kubernetes.io/legacy-unknown` is not signed; the API takes no new
     // requests for it.
-    let is_ours = [CLIENT, NODE_CLIENT, NODE_SERVING].contains(&csr.spec.signer_name.as_str());
+    let is_ours =
+        [CLIENT_SIGNER, NODE_CLIENT, NODE_SERVING].contains(&csr.spec.signer_name.as_str());
     is_ours && has(csr, APPROVED) && !has(csr, FAILED) && certificate(csr).is_none()
 }
 
@@ -34,11 +36,11 @@ mod tests {
         let approved = json!({"type": "Approved", "status": "True"});
         let failed = json!({"type": "Failed", "status": "True"});
         for (signer, status, due) in [
-            (CLIENT, json!({}), false),
-            (CLIENT, json!({"conditions": [approved]}), true),
+            (CLIENT_SIGNER, json!({}), false),
+            (CLIENT_SIGNER, json!({"conditions": [approved]}), true),
             (NODE_CLIENT, json!({"conditions": [approved]}), true),
-            (CLIENT, json!({"conditions": [approved, failed]}), false),
-            (CLIENT, json!({"conditions": [approved], "certificate": "eA=="}), false),
+            (CLIENT_SIGNER, json!({"conditions": [approved, failed]}), false),
+            (CLIENT_SIGNER, json!({"conditions": [approved], "certificate": "eA=="}), false),
             ("kubernetes.io/legacy-unknown", json!({"conditions": [approved]}), false),
             ("example.com/any", json!({"conditions": [approved]}), false),
         ] {
@@ -56,7 +58,7 @@ mod tests {
             (Some(3_600), 3_600),
             (Some(i32::MAX), 31_536_000),
         ] {
-            let mut csr = (*signing_request(CLIENT, "alice", "", json!({}))).clone();
+            let mut csr = (*signing_request(CLIENT_SIGNER, "alice", "", json!({}))).clone();
             csr.spec.expiration_seconds = asked;
             assert_eq!(lifetime(&csr, year).as_secs(), seconds, "{asked:?}");
         }

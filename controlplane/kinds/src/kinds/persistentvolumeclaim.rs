@@ -5,6 +5,7 @@
 
 use jiff::Timestamp;
 use kijabi_model::field::FieldError;
+use kijabi_model::well_known::STORAGE_CLASS;
 use serde_json::{Value, json};
 
 use super::check;
@@ -14,7 +15,6 @@ use super::look::{EditFields, Look};
 use super::pod::resources::{amount, round_lists, round_up};
 use super::show;
 use crate::strategy::Strategy;
-pub(crate) use kijabi_model::well_known::STORAGE_CLASS as CLASS_NOTE;
 
 pub(crate) const MODES_SORTED: &[&str] = &["Block", "Filesystem"];
 const ACCESS_MODES: &[(&str, &str)] = &[
@@ -68,9 +68,9 @@ impl Strategy for PersistentVolumeClaim {
 
     fn warnings(&self, object: &Value, _old: Option<&Value>) -> Vec<String> {
         let mut texts = Vec::new();
-        if object.get_or_null("metadata").get_or_null("annotations").has(CLASS_NOTE) {
+        if object.get_or_null("metadata").get_or_null("annotations").has(STORAGE_CLASS) {
             texts.push(format!(
-                r#"metadata.annotations[{CLASS_NOTE}]: deprecated since v1.8; use "storageClassName" attribute instead"#
+                r#"metadata.annotations[{STORAGE_CLASS}]: deprecated since v1.8; use "storageClassName" attribute instead"#
             ));
         }
         for list in ["requests", "limits"] {
@@ -121,15 +121,15 @@ pub(crate) fn default_claim_spec(spec: &mut Value) {
 /// The storage class of a volume or claim. The beta annotation takes precedence.
 pub fn class_of(object: &Value) -> &str {
     let notes = object.get_or_null("metadata").get_or_null("annotations");
-    if notes.has(CLASS_NOTE) {
-        return notes.text(CLASS_NOTE);
+    if notes.has(STORAGE_CLASS) {
+        return notes.text(STORAGE_CLASS);
     }
     object.get_or_null("spec").text("storageClassName")
 }
 
 /// Whether a claim sets a storage class. The empty string counts, and means no class.
 pub fn names_class(claim: &Value) -> bool {
-    claim["metadata"]["annotations"].has(CLASS_NOTE) || claim["spec"].has("storageClassName")
+    claim["metadata"]["annotations"].has(STORAGE_CLASS) || claim["spec"].has("storageClassName")
 }
 
 /// Abbreviates access modes, in a fixed order.
@@ -258,7 +258,7 @@ fn validate_data_sources(spec: &Value, path: &str) -> Vec<FieldError> {
 fn validate_immutable(object: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let (spec, mut before) = (object.get_or_null("spec"), old.get_or_null("spec").clone());
-    let note = |of: &Value| of["metadata"]["annotations"].text(CLASS_NOTE).to_owned();
+    let note = |of: &Value| of["metadata"]["annotations"].text(STORAGE_CLASS).to_owned();
     let (noted, class) = (note(old), spec.text("storageClassName"));
     let mut new = spec.clone();
     if before.text("volumeName").is_empty() {
@@ -267,7 +267,7 @@ fn validate_immutable(object: &Value, old: &Value) -> Vec<FieldError> {
     let gets_class = !before.has("storageClassName") && spec.has("storageClassName");
     let moves_note = gets_class && !noted.is_empty() && class == noted;
     if note(object) != noted && !(moves_note && note(object).is_empty()) {
-        let at = format!("metadata.annotations.{CLASS_NOTE}");
+        let at = format!("metadata.annotations.{STORAGE_CLASS}");
         errors.push(check::invalid(at, &note(object), check::IMMUTABLE));
     }
     if gets_class && (noted.is_empty() || class == noted) {

@@ -10,7 +10,6 @@ use kijabi_kinds::catalogue::Catalogue;
 use kijabi_kinds::kind::Kind;
 use kijabi_model::version::Level;
 use kijabi_model::well_known::MIRROR;
-pub(crate) use kijabi_model::well_known::SERVICE_LABEL as SERVICE_NAME;
 use serde_json::Value;
 
 use crate::base::status::ApiError;
@@ -105,7 +104,9 @@ pub(crate) trait Objects: Send + Sync {
     ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
         Box::pin(async move {
             let mut all = self.list_in("discovery.k8s.io", "endpointslices", namespace).await?;
-            all.retain(|slice| slice["metadata"]["labels"][SERVICE_NAME] == service);
+            all.retain(|slice| {
+                slice["metadata"]["labels"][kijabi_model::well_known::SERVICE_LABEL] == service
+            });
             Ok(all)
         })
     }

@@ -6,11 +6,12 @@ use futures::future::BoxFuture;
 use kijabi_kinds::catalogue::Catalogue;
 use kijabi_kinds::kind::Kind;
 use kijabi_model::version::Level;
+use kijabi_model::well_known::SERVICE_LABEL;
 use serde_json::Value;
 
 use super::Registry;
 use crate::backend::cache::Selection;
-use crate::backend::objects::{ObjectAt, Objects, SERVICE_NAME, Swapped};
+use crate::backend::objects::{ObjectAt, Objects, Swapped};
 use crate::backend::storage::{Cas, Revision, encode};
 use crate::base::status::ApiError;
 
@@ -130,7 +131,7 @@ impl Objects for Registry {
             let kind = Self::kind_named("discovery.k8s.io", "endpointslices")?;
             let snapshot = self.cache(kind)?.snapshot(&Selection::all_in(namespace))?;
             let all = snapshot.entries.iter();
-            let own = all.filter(|slice| slice.label(SERVICE_NAME) == Some(service));
+            let own = all.filter(|slice| slice.label(SERVICE_LABEL) == Some(service));
             Ok(own.map(|slice| Arc::new(slice.object())).collect())
         })
     }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kijabi_kinds::kinds::pod::{amount, whole_pod};
+use kijabi_model::pod_resources::{amount, whole_pod};
 use kijabi_model::quantity::Quantity;
 use kijabi_model::well_known::{RESIZES_INIT_CONTAINERS, RESIZES_POD_LEVEL};
 use serde_json::Value;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use kijabi_kinds::kinds::persistentvolumeclaim::{class_of, names_class};
-use kijabi_kinds::kinds::pod::amount;
 use kijabi_kinds::kinds::storageclass::is_default;
+use kijabi_model::pod_resources::amount;
 use parking_lot::RwLock;
 use serde_json::{Value, json};
 

@@ -8,12 +8,13 @@ pub(crate) use check::inline_spec;
 
 use jiff::Timestamp;
 use kijabi_model::field::FieldError;
+use kijabi_model::well_known::STORAGE_CLASS;
 use serde_json::{Value, json};
 
 use super::check as common;
 use super::golang;
 use super::look::{EditFields, Look, same};
-use super::persistentvolumeclaim::{CLASS_NOTE, access_modes, class_of};
+use super::persistentvolumeclaim::{access_modes, class_of};
 use super::pod::defaults::plugin_volume;
 use super::pod::resources::round_lists;
 use super::pod::warning::DEPRECATED_LABELS;
@@ -86,7 +87,7 @@ impl Strategy for PersistentVolume {
         let spec = object.get_or_null("spec");
         let mut texts = Vec::new();
         for (note, why) in [
-            (CLASS_NOTE, r#"deprecated since v1.8; use "storageClassName" attribute instead"#),
+            (STORAGE_CLASS, r#"deprecated since v1.8; use "storageClassName" attribute instead"#),
             (
                 MOUNT_OPTIONS_ANNOTATION,
                 r#"deprecated since v1.31; use "mountOptions" attribute instead"#,

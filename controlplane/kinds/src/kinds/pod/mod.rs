@@ -35,7 +35,6 @@ use crate::strategy::Strategy;
 pub use ephemeral::{prepare_ephemeral, validate_ephemeral};
 pub(crate) use kijabi_model::pod_resources as resources;
 pub use resize::{prepare_resize, validate_resize};
-pub use resources::{amount, whole_pod};
 pub(crate) use update_check::copy_node_affinity;
 
 /// The lists of containers in a spec, in the order in which they start.

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::check;
 use crate::kinds::look::Look as _;
-use crate::kinds::pod::amount;
+use crate::kinds::pod::resources::amount;
 
 const VALUES_MAX: usize = 10;
 

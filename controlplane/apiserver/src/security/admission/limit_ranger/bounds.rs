@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use kijabi_kinds::kinds::pod::whole_pod;
+use kijabi_model::pod_resources::whole_pod;
 use kijabi_model::quantity::Quantity;
 use serde_json::Value;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use kijabi_kinds::kinds::pod::amount;
+use kijabi_model::pod_resources::amount;
 use kijabi_model::quantity::Quantity;
 use parking_lot::RwLock;
 use serde_json::Value;
