@@ -65,6 +65,7 @@ pub struct Options {
     /// Do not add rules for pods to the host's firewall.
     pub ignore_host_firewall: bool,
     /// TCP ports that, like the cluster's own, no Service or host port may take on node addresses.
+    #[serde(deserialize_with = "kijabi_common::config_text::or_empty")]
     pub reserved_ports: Vec<u16>,
     /// Do not give node addresses to LoadBalancer Services.
     pub disable_servicelb: bool,

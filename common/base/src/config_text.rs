@@ -6,6 +6,8 @@
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use serde::{Deserialize, Deserializer};
+
 /// Largest configuration file.
 pub const BYTES_MAX: u64 = 16 << 20;
 
@@ -30,6 +32,15 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
     }
     text.truncate(end_of_content(&text));
     Ok(text)
+}
+
+/// For `deserialize_with`: a section that is blank or `null` is empty, as it is in Go.
+pub fn or_empty<'de, D, T>(section: D) -> Result<T, D::Error>
+where
+    D: Deserializer<'de>,
+    T: Deserialize<'de> + Default,
+{
+    Option::deserialize(section).map(Option::unwrap_or_default)
 }
 
 /// The offset of the first `---` that is followed only by comments and further separators.

@@ -176,7 +176,8 @@ pub(crate) fn kubelet_file(path: &Path) -> anyhow::Result<Map<String, Value>> {
     let text =
         config_text::read(path).with_context(|| format!("cannot read {}", path.display()))?;
     let options = serde_saphyr::options! { duplicate_keys: serde_saphyr::options::DuplicateKeyPolicy::LastWins };
-    let mut fields: Map<_, _> = serde_saphyr::from_str_with_options(&text, options)
+    let mut fields = serde_saphyr::from_str_with_options::<Option<Map<_, _>>>(&text, options)
+        .map(Option::unwrap_or_default)
         .with_context(|| format!("in {}", path.display()))?;
     ensure!(
         fields.remove("kind").is_none_or(|it| it == "KubeletConfiguration"),

@@ -12,6 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kijabi_common::clock;
+use kijabi_common::config_text::or_empty;
 use kijabi_credentials::BootstrapToken;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client};
@@ -52,9 +53,17 @@ struct ClusterConfiguration {
     control_plane_endpoint: String,
     kubernetes_version: String,
     networking: Networking,
-    #[serde(default, skip_serializing_if = "Component::is_as_usual")]
+    #[serde(
+        default,
+        deserialize_with = "or_empty",
+        skip_serializing_if = "Component::is_as_usual"
+    )]
     controller_manager: Component,
-    #[serde(default, skip_serializing_if = "Component::is_as_usual")]
+    #[serde(
+        default,
+        deserialize_with = "or_empty",
+        skip_serializing_if = "Component::is_as_usual"
+    )]
     api_server: Component,
 }
 
@@ -62,10 +71,11 @@ struct ClusterConfiguration {
 #[serde(rename_all = "camelCase")]
 struct Component {
     /// Its flags, as `name` and `value`.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_empty")]
     extra_args: Vec<Argument>,
     /// Names in the certificates of all API servers.
-    #[serde(default, rename = "certSANs", skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, deserialize_with = "or_empty")]
+    #[serde(rename = "certSANs", skip_serializing_if = "Vec::is_empty")]
     cert_sans: Vec<String>,
 }
 

@@ -19,7 +19,9 @@ pub(crate) const SCHEDULER_FILE: &str = "scheduler.yaml";
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) struct Components {
     /// Fields of a KubeletConfiguration.
+    #[serde(deserialize_with = "config_text::or_empty")]
     pub(crate) kubelet: Map<String, Value>,
+    #[serde(deserialize_with = "config_text::or_empty")]
     pub(crate) controllers: Controllers,
     pub(crate) ipv6_masquerade: bool,
 }
@@ -115,8 +117,9 @@ impl Components {
     }
 
     pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
-        let parsed = serde_saphyr::from_str::<Option<Self>>(text).map(Option::unwrap_or_default);
-        let parsed = parsed.map_err(|error| anyhow!(spelling::explain(error)))?;
+        let options = serde_saphyr::options! { coerce_quoted_scalars: true };
+        let parsed = serde_saphyr::from_str_with_options::<Option<Self>>(text, options);
+        let parsed = parsed.map_err(|error| anyhow!(spelling::explain(error)))?.unwrap_or_default();
         Settings::check(&parsed.kubelet).map_err(|why| anyhow!("kubelet: {why}"))?;
         Ok(parsed)
     }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow, ensure};
 use k8s_openapi::api::core::v1::Taint;
 use kijabi_bucket::{Location, Variables};
+use kijabi_common::config_text::or_empty;
 use kijabi_common::ip::{Dual, IpNet};
 use kijabi_pki::write_private;
 use serde::{Deserialize, Serialize};
@@ -41,10 +42,10 @@ pub(crate) struct Settings {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) no_remote_upgrade: bool,
     /// Labels that the node gives itself.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default, deserialize_with = "or_empty", skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) node_labels: BTreeMap<String, String>,
     /// Taints that the Node is registered with, as `key=value:effect`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, deserialize_with = "or_empty", skip_serializing_if = "Vec::is_empty")]
     pub(crate) node_taints: Vec<String>,
     /// Port of the node agent's server.
     pub(crate) kubelet_port: u16,
@@ -58,19 +59,21 @@ pub(crate) struct Settings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cni: Option<kijabi_agent::ExternalCni>,
     /// Backend, MTU and the other choices for the network.
-    #[serde(default, skip_serializing_if = "kijabi_network::Options::are_default")]
+    #[serde(default, deserialize_with = "or_empty")]
+    #[serde(skip_serializing_if = "kijabi_network::Options::are_default")]
     pub(crate) network: kijabi_network::Options,
     /// Disabled built-in components and manifests.
-    #[serde(default, skip_serializing_if = "Disabled::is_empty")]
+    #[serde(default, deserialize_with = "or_empty", skip_serializing_if = "Disabled::is_empty")]
     pub(crate) disable: Disabled,
     /// Cloud provider settings.
-    #[serde(default, skip_serializing_if = "kijabi_agent::Cloud::is_default")]
+    #[serde(default, deserialize_with = "or_empty")]
+    #[serde(skip_serializing_if = "kijabi_agent::Cloud::is_default")]
     pub(crate) cloud: kijabi_agent::Cloud,
     /// The kubelet's root directory, if it is not the default one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) root_dir: Option<PathBuf>,
     /// The API servers known when the machine joined.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, deserialize_with = "or_empty", skip_serializing_if = "Vec::is_empty")]
     pub(crate) api_servers: Vec<SocketAddr>,
     /// The creation time of the backup that this machine restored the cluster from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -95,7 +98,7 @@ pub(crate) struct Cluster {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) node_monitor_grace_period: Option<String>,
     /// Overrides the service account token issuers; the first signs new tokens.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, deserialize_with = "or_empty", skip_serializing_if = "Vec::is_empty")]
     pub(crate) service_account_issuers: Vec<String>,
     /// `HOST:PORT` of a load balancer or DNS name for all API servers, which `admin.conf` names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -115,13 +118,13 @@ pub(crate) struct ControlPlane {
     /// Port of the API server.
     pub(crate) bind_port: u16,
     /// Extra SANs for the API server's certificate.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, deserialize_with = "or_empty", skip_serializing_if = "Vec::is_empty")]
     pub(crate) cert_extra_sans: Vec<String>,
     /// More flags of this API server, such as `--audit-log-path=/var/log/audit.log`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, deserialize_with = "or_empty", skip_serializing_if = "Vec::is_empty")]
     pub(crate) apiserver_args: Vec<String>,
     /// More flags of this store member, such as `--quota-backend-bytes=8589934592`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, deserialize_with = "or_empty", skip_serializing_if = "Vec::is_empty")]
     pub(crate) store_args: Vec<String>,
     /// Port of the store for clients with a certificate.
     pub(crate) store_client_port: u16,
@@ -148,7 +151,7 @@ pub(crate) struct Archive {
     /// The destination: a directory, or `s3://BUCKET/KEY`.
     pub(crate) folder: Location,
     /// The `AWS_…` variables for the bucket.
-    #[serde(default, skip_serializing_if = "Variables::is_empty")]
+    #[serde(default, deserialize_with = "or_empty", skip_serializing_if = "Variables::is_empty")]
     pub(crate) s3: Variables,
     /// The window, such as 72h. Without it, the archive keeps the one that it has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -169,7 +172,7 @@ pub(crate) struct Schedule {
     /// The destination: a directory, or `s3://BUCKET/KEY`.
     pub(crate) folder: Location,
     /// The `AWS_…` variables for the bucket.
-    #[serde(default, skip_serializing_if = "Variables::is_empty")]
+    #[serde(default, deserialize_with = "or_empty", skip_serializing_if = "Variables::is_empty")]
     pub(crate) s3: Variables,
     /// The interval, such as 12h.
     pub(crate) every: String,
@@ -328,12 +331,13 @@ impl Settings {
             version: u32,
         }
 
-        let Form { version } = serde_saphyr::from_str(text)?;
+        let options = serde_saphyr::options! { coerce_quoted_scalars: true };
+        let Form { version } = serde_saphyr::from_str_with_options(text, options.clone())?;
         ensure!(
             version == VERSION,
             "version {version} is not known to this build, which reads version {VERSION}"
         );
-        serde_saphyr::from_str(text)
+        serde_saphyr::from_str_with_options(text, options)
             .map_err(|error| anyhow!(kijabi_common::spelling::explain(error)))
     }
 
@@ -404,6 +408,13 @@ mod tests {
         let written = serde_saphyr::to_string(&Settings::parse(text).unwrap()).unwrap();
         let value = |text: &str| serde_saphyr::from_str::<serde_json::Value>(text).unwrap();
         assert_eq!(value(&written), value(text));
+    }
+
+    #[test]
+    fn a_blank_section_is_empty_and_a_number_may_be_quoted() {
+        let text = serde_saphyr::to_string(&settings()).unwrap().replace("10250", "'10250'");
+        let blank = "node-labels:\nnode-taints: null\nnetwork:\ndisable: ~\ncloud:\napi-servers:\n";
+        assert_eq!(Settings::parse(&(text + blank)).unwrap(), settings());
     }
 
     #[test]

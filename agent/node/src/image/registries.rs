@@ -84,9 +84,10 @@ pub struct Registries {
 impl Registries {
     /// Reads the file's text. Relative paths in it start at `directory`.
     pub fn parse(text: &str, directory: &Path) -> Result<Self, String> {
+        let options = serde_saphyr::options! { coerce_quoted_scalars: true };
         // The lines around an error may hold a password.
-        let file: Option<File> =
-            serde_saphyr::from_str(text).map_err(|error| error.without_snippet().to_string())?;
+        let file: Option<File> = serde_saphyr::from_str_with_options(text, options)
+            .map_err(|error| error.without_snippet().to_string())?;
         let (file, mut all) = (file.unwrap_or_default(), Self::default());
         all.note_unknown("", &file.unknown, "mirrors configs");
         // The lines of a hosts.toml with each registry's TLS settings.
@@ -312,6 +313,12 @@ mod tests {
         assert!(all.hosts["_default"].starts_with(SKIP_VERIFY));
         assert!(all.hosts["docker.io"].starts_with("[host]"));
         assert_eq!(mirrors(&all, "docker.io"), ["https://m.example/v2"]);
+    }
+
+    #[test]
+    fn a_switch_may_be_quoted() {
+        let all = parse("configs: {'*': {tls: {insecure_skip_verify: 'true'}}}").unwrap();
+        assert!(all.hosts["_default"].starts_with(SKIP_VERIFY));
     }
 
     #[test]

@@ -93,7 +93,8 @@ impl Config {
     /// # Errors
     /// One line that names the unknown field, unknown plugin or invalid value.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let mut fields: Map<String, Value> = serde_saphyr::from_str(text)
+        let mut fields = serde_saphyr::from_str::<Option<Map<String, Value>>>(text)
+            .map(Option::unwrap_or_default)
             .map_err(|error| error.to_string().lines().next().unwrap_or_default().to_owned())?;
         fields.retain(|name, value| !value.is_null() && !WITHOUT_EFFECT.contains(&name.as_str()));
         let mut file: File = crate::profile::decode(&fields.into())?;

@@ -111,9 +111,6 @@ fn open_error(path: &str, error: &std::io::Error) -> String {
 }
 
 fn parse(text: &str) -> Result<BTreeMap<String, Value>, String> {
-    if text.lines().all(|line| line.trim().is_empty() || line.trim_start().starts_with('#')) {
-        return Ok(BTreeMap::new());
-    }
     let options = serde_saphyr::options! {
         budget: serde_saphyr::budget! {
             max_aliases: ALIASES_MAX,
@@ -122,6 +119,7 @@ fn parse(text: &str) -> Result<BTreeMap<String, Value>, String> {
         },
     };
     serde_saphyr::from_str_with_options(text, options)
+        .map(Option::unwrap_or_default)
         .map_err(|error| error.to_string().lines().next().unwrap_or_default().to_owned())
 }
 
