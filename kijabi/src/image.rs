@@ -5,10 +5,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use kijabi_agent::containerd::{Paths, registries};
-use kijabi_agent::image::import::import_from;
+use kijabi_agent::image::import;
 use kijabi_agent::image::reference;
 use kijabi_agent::runtime::cri::{Cri, socket_path};
 use kijabi_agent::runtime::{Image, Runtime as _};
+use kijabi_common::size::size;
+use kijabi_common::table::columns;
 
 use crate::cli::DataDir;
 use crate::cli::image::{Command, Node};
@@ -88,7 +90,7 @@ async fn import_one(
     } else {
         std::fs::File::open(file)?
     };
-    Ok(import_from(socket, tokio::fs::File::from_std(archive), repository).await?)
+    Ok(import::import(socket, tokio::fs::File::from_std(archive), repository).await?)
 }
 
 /// One row for each tag, or for each digest of an image without tags.
@@ -98,19 +100,14 @@ fn table(images: &[Image]) -> String {
     for image in images {
         let names = [&image.tags, &image.digests].into_iter().find(|names| !names.is_empty());
         let id: String = image.id.trim_start_matches("sha256:").chars().take(12).collect();
-        let size = match image.size {
-            ..1_000_000 => format!("{:.1}kB", image.size as f64 / 1e3),
-            _ => format!("{:.1}MB", image.size as f64 / 1e6),
-        };
+        let size = size(image.size);
         rows.extend(
-            names.unwrap_or(&unnamed).iter().map(|it| [it.clone(), id.clone(), size.clone()]),
+            names.unwrap_or(&unnamed).iter().map(|it| vec![it.clone(), id.clone(), size.clone()]),
         );
     }
     rows.sort();
-    rows.insert(0, ["IMAGE", "ID", "SIZE"].map(str::to_owned));
-    let width = rows.iter().map(|row| row[0].len()).max().unwrap_or_default();
-    let lines = rows.iter().map(|[name, id, size]| format!("{name:width$}   {id:12}   {size}\n"));
-    lines.collect::<Vec<_>>().concat()
+    rows.insert(0, ["IMAGE", "ID", "SIZE"].map(String::from).into());
+    columns(&rows, 3, 0..0).join("\n") + "\n"
 }
 
 fn show_registries(file: &Path) -> anyhow::Result<()> {

@@ -3,14 +3,15 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use kijabi_common::size::binary_size;
 use kijabi_model::look::Look as _;
 use kijabi_model::pod_resources::amount;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::item::Item;
 use super::layout::Page;
-use crate::objects::{self, meta};
+use crate::objects::meta;
 use crate::session::api_path;
 
 /// A node that does not answer must not hold up the page.
@@ -49,11 +50,11 @@ impl Usage {
     }
 
     /// Two cells of a table.
-    pub(super) fn cells(&self, items: &[&Item]) -> Markup {
+    pub(super) fn cells(&self, items: &[&Item]) -> Html {
         let (cpu, memory) = self.get(items).unzip();
         html! {
             td.number { @if let Some(cpu) = cpu { (cpu) "m" } }
-            td.number { @if let Some(memory) = memory { (objects::size(memory)) } }
+            td.number { @if let Some(memory) = memory { (binary_size(memory)) } }
         }
     }
 }
