@@ -9,6 +9,7 @@ use http::{HeaderValue, Uri};
 use hyper_util::rt::TokioIo;
 use kijabi_net::gather::Gather;
 use kijabi_net::tls::{self, Identity, Trust};
+use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
@@ -35,31 +36,16 @@ pub struct TlsFiles {
 }
 
 impl TlsFiles {
-    /// `address` as a URL. Without a scheme it is `https` if any file is given, as in etcdctl.
-    pub fn url(&self, address: &str) -> String {
-        with_scheme(address, self.ca_file.is_some() || self.identity_files.is_some())
-    }
-
-    fn connector(&self) -> Result<TlsConnector, tls::Error> {
+    /// Reads the files.
+    pub fn config(&self) -> Result<ClientConfig, tls::Error> {
         let files = self.identity_files.as_ref();
         let identity = files.map(|(cert, key)| Identity::from_files(cert, key)).transpose()?;
-        let config = match &self.ca_file {
+        match &self.ca_file {
             _ if self.skips_verification => tls::client(Trust::Anyone, identity, tls::HTTP2),
             Some(path) => tls::client(Trust::Bundle(&tls::read(path)?), identity, tls::HTTP2)
                 .map_err(|error| error.in_file(path)),
             None => tls::client(Trust::System, identity, tls::HTTP2),
-        };
-        Ok(Arc::new(config?).into())
-    }
-}
-
-pub(crate) fn with_scheme(address: &str, is_secure: bool) -> String {
-    if address.contains("://") || address.starts_with("unix:") {
-        address.to_owned()
-    } else if is_secure {
-        format!("https://{address}")
-    } else {
-        format!("http://{address}")
+        }
     }
 }
 
@@ -105,7 +91,7 @@ impl Dialer {
         } else if url.starts_with("http://") {
             Target::Tcp(uri()?, None)
         } else if url.starts_with("https://") {
-            tls.connector().map_err(Error::settings)?;
+            tls.config().map_err(Error::settings)?;
             Target::Tcp(uri()?, Some(tls.clone()))
         } else {
             return Err(Error::Settings("must start with http://, https:// or unix://".to_owned()));
@@ -124,11 +110,6 @@ impl Dialer {
         let user_agent = user_agent.parse().map_err(Error::settings)?;
         let dial_config = DialConfig { target, origin, timeout };
         Ok(Self { url: url.to_owned(), endpoint, dial_config, user_agent })
-    }
-
-    /// A channel that connects on first use.
-    pub fn lazy(self) -> Channel {
-        self.endpoint.connect_with_connector_lazy(self.dial_config.connector())
     }
 
     /// Connects now and returns the channel.
@@ -167,6 +148,6 @@ async fn open(target: Target, timeout: Duration) -> io::Result<Box<dyn Stream>> 
     let socket = socket.map_err(io::Error::other)?.into_inner();
     let Some(tls) = tls else { return Ok(Box::new(socket)) };
     let name = ServerName::try_from(host).map_err(io::Error::other)?;
-    let connector = tls.connector().map_err(io::Error::other)?;
+    let connector = TlsConnector::from(Arc::new(tls.config().map_err(io::Error::other)?));
     Ok(Box::new(connector.connect(name, socket).await?))
 }

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::BoolishValueParser;
+use kijabi_common::config_text;
 
-use crate::dial::{TlsFiles, with_scheme};
+use crate::dial::TlsFiles;
 use crate::error::Error;
 
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
@@ -14,7 +15,7 @@ const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Endpoints and credentials. A command sets its own default timeouts with `mut_arg`.
-#[derive(clap::Args, Clone, Default)]
+#[derive(clap::Args, Clone, Default, PartialEq, Eq)]
 #[group(skip)]
 pub struct StoreFlags {
     /// Client endpoints of the members, separated by commas.
@@ -44,6 +45,9 @@ pub struct StoreFlags {
     /// Password of the user.
     #[arg(long, global = true, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
     pub password: Option<String>,
+    /// File with the password of the user; it is read again at each login.
+    #[arg(long, global = true, value_name = "FILE")]
+    pub password_file: Option<PathBuf>,
     /// Timeout for connecting, such as 500ms or 20s.
     #[arg(long, global = true, env = "ETCDCTL_DIAL_TIMEOUT", value_parser = duration)]
     pub dial_timeout: Option<Duration>,
@@ -52,21 +56,53 @@ pub struct StoreFlags {
     pub command_timeout: Option<Duration>,
 }
 
+/// Where a login takes its password from.
+pub(crate) enum Password {
+    Given(String),
+    File(PathBuf),
+}
+
+impl Password {
+    /// A file's line endings at its end are no part of the password, but spaces are.
+    pub(crate) fn read(&self) -> Result<String, String> {
+        let path = match self {
+            Self::Given(password) => return Ok(password.clone()),
+            Self::File(path) => path,
+        };
+        let failed = |why| format!("cannot read the password in {}: {why}", path.display());
+        let text = config_text::read(path).map_err(|error| failed(error.to_string()))?;
+        match text.trim_end_matches('\n') {
+            "" => Err(failed("the file is empty".into())),
+            password => Ok(password.to_owned()),
+        }
+    }
+}
+
 impl StoreFlags {
     /// The name and the password, if a user is given.
-    pub fn login(&self) -> Result<Option<(&str, &str)>, Error> {
-        let refuse = |why: &str| Error::Settings(why.to_owned());
-        Ok(match (self.user.as_deref(), self.password.as_deref()) {
-            (None | Some(""), None | Some("")) => None,
-            (None, Some(_)) => return Err(refuse("--password needs --user")),
-            (Some(name), Some("")) if !name.contains(':') => Some((name, "")),
-            (Some(user_and_password), None | Some("")) => Some(
-                user_and_password
-                    .split_once(':')
-                    .ok_or_else(|| refuse("--user needs name:password, or --password"))?,
-            ),
-            (Some(name), Some(password)) => Some((name, password)),
-        })
+    pub(crate) fn login(&self) -> Result<Option<(&str, Password)>, Error> {
+        let refuse = |why: &str| Err(Error::Settings(why.to_owned()));
+        let given = |password: &str| Password::Given(password.to_owned());
+        let user = self.user.as_deref().filter(|it| !it.is_empty());
+        let password = self.password.as_deref().filter(|it| !it.is_empty());
+        match (user, password, &self.password_file) {
+            (None, None, None) => Ok(None),
+            (None, Some(_), _) => refuse("--password needs --user"),
+            (None, None, Some(_)) => refuse("--password-file needs --user"),
+            (_, Some(_), Some(_)) => refuse("give either --password or --password-file"),
+            (Some(name), Some(password), None) => Ok(Some((name, given(password)))),
+            (Some(name), None, Some(file)) => Ok(Some((name, Password::File(file.clone())))),
+            (Some(user), None, None) => match user.split_once(':') {
+                Some((name, password)) => Ok(Some((name, given(password)))),
+                None if self.password.is_some() => Ok(Some((user, given("")))),
+                None => refuse("--user needs name:password, or --password"),
+            },
+        }
+    }
+
+    /// Whether a user is given. Fails if the flags of a login do not fit together.
+    pub fn has_login(&self) -> Result<bool, Error> {
+        Ok(self.login()?.is_some())
     }
 
     /// Validates the flags and returns the TLS files.
@@ -93,7 +129,11 @@ impl StoreFlags {
 
     /// `endpoint` as a URL. Without a scheme it is `https` if any TLS file is given, as in etcdctl.
     pub fn url(&self, endpoint: &str) -> String {
-        with_scheme(endpoint.trim(), self.has_tls_files())
+        let address = endpoint.trim();
+        if address.contains("://") || address.starts_with("unix:") {
+            return address.to_owned();
+        }
+        format!("{}://{address}", if self.has_tls_files() { "https" } else { "http" })
     }
 
     /// The time for a call whose cost does not depend on the store's size.

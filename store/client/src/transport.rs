@@ -19,6 +19,8 @@ use tonic::body::Body;
 use tonic::transport::Channel;
 use tower::{BoxError, ServiceExt as _};
 
+use crate::flags::Password;
+
 /// The requests of these calls never end, so they cannot be kept for a second attempt.
 const STREAMS: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
 /// A call that is refused like this had no effect. clientv3 logs in again after the same three.
@@ -33,16 +35,16 @@ pub struct Transport {
 }
 
 struct Login {
-    credentials: AuthenticateRequest,
+    name: String,
+    password: Password,
     /// Locked during a login, so that many refused calls cost the member one password check.
     token: Mutex<Option<HeaderValue>>,
 }
 
 impl Transport {
-    pub(crate) fn new(channel: Channel, user: Option<(&str, &str)>) -> Self {
+    pub(crate) fn new(channel: Channel, user: Option<(&str, Password)>) -> Self {
         let login = user.map(|(name, password)| {
-            let credentials = AuthenticateRequest { name: name.into(), password: password.into() };
-            Arc::new(Login { credentials, token: Mutex::default() })
+            Arc::new(Login { name: name.into(), password, token: Mutex::default() })
         });
         Self { channel, login }
     }
@@ -63,8 +65,9 @@ impl Transport {
         if *token != refused {
             return Ok(());
         }
-        let mut client = AuthClient::new(self.channel.clone());
-        *token = match client.authenticate(login.credentials.clone()).await {
+        let password = login.password.read().map_err(Status::unauthenticated)?;
+        let request = AuthenticateRequest { name: login.name.clone(), password };
+        *token = match AuthClient::new(self.channel.clone()).authenticate(request).await {
             Ok(response) => {
                 let value = HeaderValue::try_from(response.into_inner().token);
                 let mut value =

@@ -9,7 +9,6 @@ use kijabi_proto::standby::Role;
 use kijabi_server::standby::{Demands, Replica};
 use kijabi_store_client::{self as source, Client, Connection};
 
-use crate::source::DIAL_TIMEOUT;
 use crate::{listeners, notes};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -17,7 +16,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Looks once, before the member serves. The source may have changed while it was down.
 pub(crate) async fn before_serving(replica: &Replica, source: &Client) {
     replica.set_seen_demands(Demands { certificate: listeners::is_guarded(source), login: false });
-    let _ = tokio::time::timeout(DIAL_TIMEOUT, look(replica, source, &mut None)).await;
+    let _ =
+        tokio::time::timeout(source.flags().dial_timeout(), look(replica, source, &mut None)).await;
 }
 
 /// Never returns.

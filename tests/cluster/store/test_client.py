@@ -40,6 +40,17 @@ def standby_of(servers, urls, *flags):
     return standby
 
 
+def with_root(servers, program, size):
+    """A cluster that demands the login root:pw."""
+    members = cluster(servers, size)
+    for member in members:
+        member.extra = ["--bcrypt-cost=4"]
+    start(program, *members)
+    for words in ("user add root:pw", "user grant-role root root", "auth enable"):
+        run("etcdctl", f"--endpoints={members[0].url}", *words.split())
+    return members
+
+
 def copies(standby, revision):
     def has():
         return int(standby.call("maintenance/status")["header"]["revision"]) >= revision
@@ -85,12 +96,8 @@ def test_copies_go_on_when_the_member_that_they_were_given_is_gone(servers, prog
 
 @each_program
 def test_copies_log_in_again_without_a_failure(servers, program, place):
-    [member] = cluster(servers, 1)
-    member.extra = ["--bcrypt-cost=4"]
-    start(program, member)
+    [member] = with_root(servers, program, 1)
     root = ["etcdctl", f"--endpoints={member.url}", "--user=root:pw"]
-    for words in ("user add root:pw", "user grant-role root root", "auth enable"):
-        run(*root[:2], *words.split())
     archiver = Archiver(member, place, "--user=root:pw", "--command-timeout=1m")
     archiver.reaches(1)
     for revision in (2, 3):
@@ -99,6 +106,46 @@ def test_copies_log_in_again_without_a_failure(servers, program, place):
         run(*root, "put", "key", "value")
         archiver.reaches(revision)
     assert "token" not in archiver.log.read_text()
+
+
+@each_program
+def test_copies_read_a_changed_password_from_its_file(servers, program, place):
+    [member] = with_root(servers, program, 1)
+    file = servers.directory / "password"
+    file.write_text("pw\n")
+    login = ["--user=root", f"--password-file={file}"]
+    archiver = Archiver(member, place, *login)
+    standby = standby_of(servers, member.url, "--standby-user=root", f"--standby-password-file={file}")
+    archiver.reaches(1)
+    standby.says("the standby is seeded")
+    root = ["etcdctl", f"--endpoints={member.url}", "--user=root:pw"]
+    run("sh", "-c", 'echo new | "$@"', "-", *root, "user", "passwd", "root", "--interactive=false")
+    file.write_text("new\n")
+    run("kijabi", "kv", "put", "key", "value", f"--endpoints={member.url}", *login)
+    archiver.reaches(2)
+    # The standby admits the new password once it has logged in with it, and has copied the users.
+    status = ["kijabi", "kv", "status", f"--endpoints={standby.url}", *login]
+    eventually(lambda: "revision 2," in run(*status), pause=0.5)
+
+
+def test_a_password_file_reads_alike_however_it_was_saved(servers):
+    [member] = with_root(servers, KIJABI, 1)
+    file = servers.directory / "password"
+    get = ["kijabi", "kv", "get", "key", f"--endpoints={member.url}", f"--password-file={file}"]
+    for saved in (b"pw", b"pw\n", b"pw\r\n", "pw\r\n".encode("utf-8-sig"), "pw\r\n".encode("utf-16")):
+        file.write_bytes(saved)
+        assert attempt(*get, "--user=root") == (0, ""), saved
+    for saved, flags, expected in (
+        ("pw \n", ["--user=root"], "authentication failed"),
+        ("\n", ["--user=root"], f"{file}: the file is empty"),
+        ("pw", [], "--password-file needs --user"),
+        ("pw", ["--user=root", "--password=pw"], "either --password or --password-file"),
+    ):
+        file.write_text(saved)
+        code, said = attempt(*get, *flags)
+        assert code == 1 and expected in said, said
+    file.unlink()
+    assert f"cannot read the password in {file}" in attempt(*get, "--user=root")[1]
 
 
 @both

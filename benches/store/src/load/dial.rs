@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kijabi_net::tls::{self, Identity, Trust};
-use kijabi_store_client::StoreFlags;
+use kijabi_store_client::{StoreFlags, TlsFiles};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -61,13 +60,17 @@ pub(super) struct Dialer {
 
 impl Dialer {
     pub(super) fn new(common: &Common, store: &StoreFlags) -> anyhow::Result<Self> {
-        let files = store.tls()?;
         let endpoints: anyhow::Result<Vec<_>> =
-            common.endpoints.iter().map(|text| Endpoint::parse(&files.url(text.trim()))).collect();
+            common.endpoints.iter().map(|text| Endpoint::parse(&store.url(text))).collect();
         let endpoints = endpoints?;
         anyhow::ensure!(!endpoints.is_empty(), "no endpoint");
+        let files = TlsFiles {
+            ca_file: common.cacert.clone(),
+            identity_files: common.cert.clone().zip(common.key.clone()),
+            ..store.tls()?
+        };
         let tls = if endpoints.iter().any(|endpoint| endpoint.tls) {
-            Some(TlsConnector::from(Arc::new(config(common, store)?)))
+            Some(TlsConnector::from(Arc::new(files.config()?)))
         } else {
             None
         };
@@ -115,20 +118,6 @@ impl Dialer {
             .and_then(|connected| connected)
             .with_context(|| format!("connecting to {}", endpoint.authority))
     }
-}
-
-fn config(common: &Common, store: &StoreFlags) -> anyhow::Result<ClientConfig> {
-    let own = common.cert.as_deref().zip(common.key.as_deref());
-    let own = own.map(|(cert, key)| Identity::from_files(cert, key)).transpose()?;
-    let authority = match &common.cacert {
-        _ if store.tls()?.skips_verification => {
-            return Ok(tls::client(Trust::Anyone, own, tls::HTTP2)?);
-        }
-        None => return Ok(tls::client(Trust::System, own, tls::HTTP2)?),
-        Some(authority) => authority,
-    };
-    let config = tls::client(Trust::Bundle(&tls::read(authority)?), own, tls::HTTP2);
-    Ok(config.map_err(|error| error.in_file(authority))?)
 }
 
 #[cfg(test)]

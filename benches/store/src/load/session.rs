@@ -45,7 +45,7 @@ impl Session {
     /// The same as the user of `store`, if it names one. All connections share the token.
     pub(super) async fn logged_in(common: &Common, store: &StoreFlags) -> anyhow::Result<Self> {
         let mut session = Self::new(common, store)?;
-        if store.login()?.is_some() {
+        if store.has_login()? {
             let first = &common.endpoints[0];
             let client = kijabi_store_client::Client::new(store.clone());
             let member = client.connect(first).await.context("logging in")?;

@@ -59,7 +59,7 @@ pub(super) fn uses_flag(flag: &str, is_remote: bool) -> bool {
     match flag {
         "json" | "quiet" | "val-size" | "threads" | "seed" => true,
         "endpoints" | "cacert" | "cert" | "key" | "server-pid" => is_remote,
-        "user" | "password" | "insecure-skip-tls-verify" => is_remote,
+        "user" | "password" | "password-file" | "insecure-skip-tls-verify" => is_remote,
         "dial-timeout" | "command-timeout" => is_remote,
         _ => false,
     }

@@ -29,8 +29,8 @@ pub use flags::{Parsed, UsageError, parse, parse_with_options};
 pub use gates::FeatureGates;
 pub use help::{FORMS, FlagHelp, flag_help, help_text};
 pub use settings::{
-    AutoCompaction, KeepAlive, LogSettings, Notice, Options, Rotation, SocketOptions,
-    StandbySource, TlsFiles, TlsLimits, TlsVersion,
+    AutoCompaction, KeepAlive, LogSettings, Notice, Options, Rotation, SocketOptions, TlsFiles,
+    TlsLimits, TlsVersion,
 };
 pub(crate) use values::parse_duration;
 

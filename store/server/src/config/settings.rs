@@ -6,6 +6,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kijabi_store_client::StoreFlags;
+
 /// Further settings, for [`crate::Member::start_with`]. Begin with the default and set its fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -16,32 +18,8 @@ pub struct Options {
     pub discovery_srv_name: String,
     /// Whether old revisions are also compacted when the database nears its quota.
     pub compact_near_quota: bool,
-    /// The store that this one follows as a standby.
-    pub standby: StandbySource,
-}
-
-/// The source of a standby (`--standby-*`).
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct StandbySource {
-    /// Its client endpoints. Empty = this is no standby.
-    pub endpoints: Vec<String>,
-    /// The CAs of its certificates; the system's if not given.
-    pub cacert: Option<PathBuf>,
-    /// A client certificate for it.
-    pub cert: Option<PathBuf>,
-    /// That certificate's private key.
-    pub key: Option<PathBuf>,
-    /// A user with the role root. Empty = no login.
-    pub user: String,
-    /// That user's password.
-    pub password: String,
-}
-
-/// Omits the credentials.
-impl std::fmt::Debug for StandbySource {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("StandbySource").field("endpoints", &self.endpoints).finish_non_exhaustive()
-    }
+    /// The store that this one follows as a standby (`--standby-*`). No endpoints = none.
+    pub standby: StoreFlags,
 }
 
 /// The auto-compaction mode (`--auto-compaction-*`).

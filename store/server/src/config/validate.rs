@@ -6,13 +6,14 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use kijabi_store_base::limits;
+use kijabi_store_client::StoreFlags;
 
 use super::settings::{Notice, Rotation, TlsFiles, TlsVersion};
 use super::table::{self, Draft, RENAMED};
 use super::values::host_port;
 use super::{
-    Config, DEFAULT_CLIENT_URL, DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME, DEFAULT_PEER_URL,
-    StandbySource, bootstrap, gates, host, suites,
+    Config, DEFAULT_CLIENT_URL, DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME, DEFAULT_PEER_URL, bootstrap,
+    gates, host, suites,
 };
 
 const ELECTION_MS_MAX: u64 = 50_000;
@@ -46,12 +47,15 @@ pub(super) fn finish(mut draft: Draft) -> Result<Config, String> {
     Ok(draft.config)
 }
 
-fn check_standby(source: &StandbySource) -> Result<(), String> {
-    let reason = if source.endpoints.is_empty() && *source != StandbySource::default() {
+fn check_standby(source: &StoreFlags) -> Result<(), String> {
+    let reason = if source.endpoints.is_empty() && *source != StoreFlags::default() {
         "the other --standby-* flags need --standby-of"
     } else if source.cert.is_some() != source.key.is_some() {
         "--standby-cert and --standby-key must be given together"
-    } else if source.user.is_empty() != source.password.is_empty() {
+    } else if source.password.is_some() && source.password_file.is_some() {
+        "give either --standby-password or --standby-password-file"
+    } else if source.user.is_some() != (source.password.is_some() || source.password_file.is_some())
+    {
         "--standby-user and --standby-password must be given together"
     } else {
         return Ok(());

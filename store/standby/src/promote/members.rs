@@ -19,7 +19,6 @@ use super::stopped::{Port, probe};
 use crate::check::is_before_3_6;
 use crate::error::Error;
 use crate::leader::Leader;
-use crate::source::DIAL_TIMEOUT;
 use crate::{fence, notes};
 
 /// Returns a connection to a voter, and a promotion without its token.
@@ -130,7 +129,8 @@ async fn ask(leader: &Leader, url: &str) -> (Result<Connection, Error>, bool) {
         // Another cluster or history.
         Err(Error::Blocked(_) | Error::Diverged(_)) => false,
         Err(Error::Source(source::Error::Failed { .. })) => {
-            started.elapsed() < DIAL_TIMEOUT && probe(url).await == Port::Accepts
+            started.elapsed() < leader.source.flags().dial_timeout()
+                && probe(url).await == Port::Accepts
         }
         _ => true,
     };

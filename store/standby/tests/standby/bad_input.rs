@@ -76,8 +76,8 @@ async fn needs_root(url: &str) {
     enable_auth(&mut source).await;
     let mut standby = Cluster::prepare(1, &[url]);
     for (user, password) in [("", ""), ("plain", PASSWORD), ("root", "wrong")] {
-        (standby.options.standby.user, standby.options.standby.password) =
-            (user.into(), password.into());
+        standby.options.standby.user = Some(user.into());
+        standby.options.standby.password = Some(password.into());
         assert_refused(&standby, "needs a user or a certificate with the role root").await;
     }
 }
@@ -141,6 +141,7 @@ fn incomplete_flags_are_refused_and_the_password_is_not_shown() {
         ("--standby-cacert=ca", "need --standby-of"),
         ("--standby-of=a:1 --standby-cert=c", "--standby-key must be given together"),
         ("--standby-of=a:1 --standby-user=root", "--standby-password must be given together"),
+        ("--standby-of=a:1 --standby-password=p --standby-password-file=f", "give either"),
     ] {
         assert!(parse(line).unwrap_err().to_string().contains(expected), "{line}");
     }

@@ -87,8 +87,8 @@ async fn every_member_stays_closed_until_the_users_arrive() {
     }
 
     source.start().await;
-    standby.options.standby.user = "root".into();
-    standby.options.standby.password = PASSWORD.into();
+    standby.options.standby.user = Some("root".into());
+    standby.options.standby.password = Some(PASSWORD.into());
     standby.restart().await;
     for url in &urls {
         eventually("root reads", async || {

@@ -258,8 +258,8 @@ async fn users_of_etcd_are_copied() {
 
 pub(crate) async fn standby_as_root(source: &str) -> Cluster {
     let mut standby = Cluster::prepare(1, &[source]);
-    (standby.options.standby.user, standby.options.standby.password) =
-        ("root".into(), PASSWORD.into());
+    standby.options.standby.user = Some("root".into());
+    standby.options.standby.password = Some(PASSWORD.into());
     standby.start().await;
     standby.reaches(State::Following).await;
     standby
