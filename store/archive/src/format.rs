@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use bytes::{Buf as _, Bytes};
 use kijabi_machine::Row;
 use kijabi_proto::mvccpb::Event;
-use kijabi_proto::standby::Lease;
+use kijabi_proto::standby::{Lease, Voters};
 use prost::Message;
 use ring::digest::{Context, SHA256, digest};
 
@@ -84,6 +84,9 @@ pub(crate) struct Header {
     /// A hash of its writer's host and endpoints. The same one means the same source.
     #[prost(fixed64, tag = "24")]
     pub(crate) writer: u64,
+    /// The members that its writer can turn to when its endpoints fail.
+    #[prost(message, optional, tag = "27")]
+    pub(crate) voters: Option<Voters>,
 
     #[prost(fixed64, tag = "14")]
     pub(crate) cluster_id: u64,

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use kijabi_common::clock;
 use kijabi_proto::EtcdError;
 use kijabi_proto::etcdserverpb as pb;
-use kijabi_proto::etcdserverpb::cluster_client::ClusterClient;
+use kijabi_proto::standby::Voters;
 use parking_lot::Mutex;
 use tonic::Request;
 use tonic::metadata::MetadataValue;
@@ -28,6 +29,7 @@ const ELECTION_POLL: Duration = Duration::from_millis(200);
 const ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Between two readings of the members, by a client that keeps running.
 const LEARN_INTERVAL: Duration = Duration::from_secs(2);
+const VOTER_URLS_MAX: usize = 256;
 
 /// A store's endpoints and the credentials for them. Clones share what they learn.
 #[derive(Clone, Debug)]
@@ -38,9 +40,7 @@ pub struct Client {
 
 #[derive(Debug, Default)]
 struct Known {
-    /// The voters' URLs that are no endpoints, and their cluster.
-    learned: Vec<String>,
-    cluster_id: u64,
+    voters: Voters,
     /// A caller chooses again when a member has failed it, so that one's turn comes last.
     chosen: Option<String>,
 }
@@ -96,7 +96,7 @@ impl Client {
             let list = || async {
                 let mut request = Request::new(pb::MemberListRequest::default());
                 request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-                match member.call(ClusterClient::new(member.channel()).member_list(request)).await {
+                match member.call(member.cluster().member_list(request)).await {
                     Err(error) if error.is(EtcdError::NoLeader) => Ok(false),
                     listed => listed.map(|_| true),
                 }
@@ -133,8 +133,10 @@ impl Client {
         F: Future<Output = Result<T, E>>,
     {
         let mut failures = Vec::new();
-        let learned = self.known.lock().learned.clone();
-        for (mut urls, is_learned) in [(self.urls(), false), (learned, true)] {
+        let named = self.urls();
+        let Voters { cluster_id, urls: mut learned, endpoints } = self.voters();
+        learned.retain(|url| endpoints == named && !named.contains(url));
+        for (mut urls, learned_in) in [(named, None), (learned, Some(cluster_id))] {
             let chosen = self.known.lock().chosen.clone();
             if let Some(at) = urls.iter().position(|url| Some(url) == chosen.as_ref()) {
                 urls.rotate_left(at + 1);
@@ -142,7 +144,7 @@ impl Client {
             let mut waiting = urls.into_iter();
             let mut attempts = FuturesUnordered::new();
             loop {
-                attempts.extend(waiting.next().map(|url| self.attempt(url, is_learned, &check)));
+                attempts.extend(waiting.next().map(|url| self.attempt(url, learned_in, &check)));
                 let pause = if waiting.len() > 0 { HEAD_START } else { Duration::MAX };
                 match tokio::time::timeout(pause, attempts.next()).await {
                     Ok(Some(Ok(found))) => return Ok(found),
@@ -158,62 +160,93 @@ impl Client {
         Err(Failures(failures))
     }
 
+    /// `learned_in` is the cluster id that goes with a URL which is no endpoint.
     async fn attempt<T, E, F>(
         &self,
         url: String,
-        is_learned: bool,
+        learned_in: Option<u64>,
         check: &impl Fn(Connection) -> F,
     ) -> Result<T, E>
     where
         E: From<Error>,
         F: Future<Output = Result<T, E>>,
     {
+        if learned_in.is_some() && !self.may_log_in(&url).await {
+            return Err(Error::failed(&url, "it is not as safe as the endpoints").into());
+        }
         let member = self.connect(&url).await?;
-        if is_learned {
-            // Another store may have got the address since.
-            let cluster_id = member.status().await?.header.unwrap_or_default().cluster_id;
-            if cluster_id != self.known.lock().cluster_id {
-                return Err(Error::failed(&url, "it is no longer a member of this store").into());
-            }
+        // Another store may have got the address since.
+        if learned_in.is_some() && learned_in != Some(member.cluster_id().await?) {
+            return Err(Error::failed(&url, "it is no longer a member of this store").into());
         }
         let found = check(member).await?;
         self.known.lock().chosen = Some(url);
         Ok(found)
     }
 
-    /// Keeps reading the store's members from `member`, so that a later choice finds their
-    /// replacements too. It never returns: the caller's own calls notice a member that fails.
-    pub async fn keep_learning(&self, member: &Connection) -> std::convert::Infallible {
-        let mut ticks = clock::every(LEARN_INTERVAL);
-        let mut last = Vec::new();
-        loop {
-            ticks.tick().await;
-            if let Ok(list) = member.member_list(false).await
-                && list.members != last
-            {
-                self.learn(&member.url, &list).await;
-                last = list.members;
-            }
+    /// Lets the next choice begin with the first endpoint, as no member has failed the caller.
+    pub fn rewind(&self) {
+        self.known.lock().chosen = None;
+    }
+
+    /// What it has learned or recalled, for a caller that keeps it across restarts.
+    pub fn voters(&self) -> Voters {
+        self.known.lock().voters.clone()
+    }
+
+    /// Takes over what an earlier client of the same endpoints has learned. An operator who gives
+    /// other endpoints may mean another store.
+    pub fn recall(&self, voters: Voters) {
+        if voters.endpoints == self.urls() {
+            self.known.lock().voters = voters;
         }
     }
 
-    async fn learn(&self, endpoint: &str, list: &pb::MemberListResponse) {
-        let header = list.header.unwrap_or_default();
-        let given = self.urls();
-        let mut is_direct = false;
-        let mut learned = Vec::new();
-        for member in list.members.iter().filter(|member| !member.is_learner) {
-            for url in &member.client_ur_ls {
-                is_direct |= member.id == header.member_id && urls::is_direct(endpoint, url).await;
-                if !given.contains(url) && self.may_log_in(url).await {
-                    learned.push(url.clone());
-                }
+    /// Reads the store's members from `member`, so that a later choice finds their replacements too.
+    pub async fn learn(&self, member: &Connection) -> Result<Voters, Error> {
+        let list = member.member_list(true).await?;
+        let pb::ResponseHeader { cluster_id, member_id, .. } = list.header.unwrap_or_default();
+        let mut urls = Vec::new();
+        let mut own = Vec::new();
+        for listed in list.members {
+            if listed.id == member_id {
+                own.clone_from(&listed.client_ur_ls);
+            }
+            if !listed.is_learner {
+                urls.extend(listed.client_ur_ls);
             }
         }
-        let mut known = self.known.lock();
+        // Here such a URL would mean another machine than there.
+        if urls.iter().any(|url| urls::names_no_machine(url)) && !urls::is_local(&member.url).await
+        {
+            urls.retain(|url| !urls::names_no_machine(url));
+        }
+        urls.sort();
+        urls.dedup();
+        urls.truncate(VOTER_URLS_MAX);
+        let known = self.voters();
+        if known.cluster_id == cluster_id && known.urls == urls {
+            return Ok(known);
+        }
+        // It is not judged again, because a member that is being removed no longer lists itself.
+        let mut is_direct = !known.endpoints.is_empty();
+        for url in own {
+            is_direct = is_direct || urls::is_direct(&member.url, &url).await;
+        }
         // A balancer does the choosing, and its operator may mean it to be the only way in.
-        known.learned = if is_direct { learned } else { Vec::new() };
-        known.cluster_id = header.cluster_id;
+        let endpoints = if is_direct { self.urls() } else { Vec::new() };
+        let voters = Voters { cluster_id, urls, endpoints };
+        self.known.lock().voters = voters.clone();
+        Ok(voters)
+    }
+
+    /// Repeats [`Self::learn`] for ever. The caller's own calls notice a member that fails.
+    pub async fn keep_learning(&self, member: &Connection) -> std::convert::Infallible {
+        let mut ticks = clock::every(LEARN_INTERVAL);
+        loop {
+            ticks.tick().await;
+            let _ = self.learn(member).await;
+        }
     }
 
     /// Whether the credentials may go to a URL that the store advertises.
@@ -228,13 +261,22 @@ impl Client {
 
     /// Whether the member answers on one of its client URLs.
     pub async fn is_alive(&self, member: &pb::Member) -> bool {
-        let id = member.id;
-        let own = self.at(member.client_ur_ls.clone());
-        let asked = own.choose(|at| async move {
-            let is_same = at.member_id().await? == id;
-            is_same.then_some(()).ok_or_else(|| Error::failed(&at.url, "it is another member"))
-        });
-        matches!(tokio::time::timeout(ALIVE_TIMEOUT, asked).await, Ok(Ok(())))
+        let answers = |url: String| async move {
+            let asking = async {
+                let mut at = self.dial(&url).await?;
+                if !self.may_log_in(&url).await {
+                    at.transport = at.transport.anonymous();
+                }
+                at.member_id().await
+            };
+            match tokio::time::timeout(ALIVE_TIMEOUT, asking).await {
+                Ok(Ok(id)) => id == member.id,
+                // What refuses to give its id may well be the member.
+                Ok(Err(error)) => matches!(error, Error::Denied { .. }),
+                Err(_) => false,
+            }
+        };
+        join_all(member.client_ur_ls.clone().into_iter().map(answers)).await.contains(&true)
     }
 }
 

@@ -105,6 +105,14 @@ impl StoreFlags {
         Ok(self.login()?.is_some())
     }
 
+    /// Whether there is no password, or it goes only to a member with a certificate of `--cacert`.
+    pub fn guards_password(&self) -> bool {
+        let is_verified = self.cacert.is_some()
+            && self.insecure_skip_tls_verify != Some(true)
+            && self.endpoints.iter().all(|it| self.url(it).starts_with("https:"));
+        is_verified || matches!(self.login(), Ok(None))
+    }
+
     /// Validates the flags and returns the TLS files.
     pub fn tls(&self) -> Result<TlsFiles, Error> {
         let has_discovery = self.discovery_srv.as_deref().is_some_and(|it| !it.is_empty());

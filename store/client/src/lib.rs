@@ -28,4 +28,4 @@ pub use self::link::{Link, timeout_value};
 pub use self::position::{Head, Seen};
 pub use self::transport::Transport;
 pub use self::txns::Txns;
-pub use self::urls::{is_local, resolve};
+pub use self::urls::resolve;

@@ -1,6 +1,6 @@
 //! Judges the client URLs that members advertise, which are written for their own network.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use http::Uri;
@@ -38,8 +38,19 @@ pub(crate) async fn is_direct(endpoint: &str, advertised: &str) -> bool {
 }
 
 /// Whether `url` means this machine.
-pub async fn is_local(url: &str) -> bool {
-    url.starts_with("unix") || resolve(url).await.iter().any(|it| it.ip().is_loopback())
+pub(crate) async fn is_local(url: &str) -> bool {
+    url.starts_with("unix") || resolve(url).await.iter().any(|it| is_any_machine(it.ip()))
+}
+
+/// Whether `url` means, on every machine, that machine itself.
+pub(crate) fn names_no_machine(url: &str) -> bool {
+    let uri = url.parse::<Uri>().unwrap_or_default();
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+    url.starts_with("unix") || host == "localhost" || host.parse().is_ok_and(is_any_machine)
+}
+
+fn is_any_machine(ip: IpAddr) -> bool {
+    ip.is_loopback() || ip.is_unspecified()
 }
 
 #[cfg(test)]
@@ -53,6 +64,7 @@ mod tests {
             ("https://192.0.2.2:2379", "http://192.0.2.1:2379", true),
             ("http://192.0.2.2:2379", "https://192.0.2.1:2379", false),
             ("http://127.0.0.1:2379", "http://192.0.2.1:2379", false),
+            ("http://0.0.0.0:2379", "http://192.0.2.1:2379", false),
             ("unix:///run/etcd", "http://192.0.2.1:2379", false),
             ("http://127.0.0.2:2379", "http://127.0.0.1:2379", true),
         ] {
@@ -69,6 +81,16 @@ mod tests {
             ("http://192.0.2.9:2379", false),
         ] {
             assert_eq!(is_direct(endpoint, "http://192.0.2.1:2379").await, is_member, "{endpoint}");
+        }
+    }
+
+    #[test]
+    fn a_url_that_every_machine_has_names_none() {
+        for url in ["http://localhost:2379", "https://[::1]:1", "http://0.0.0.0:1", "unix:///s"] {
+            assert!(names_no_machine(url), "{url}");
+        }
+        for url in ["http://etcd-1:2379", "https://192.0.2.1:2379", "http://[2001:db8::1]:1"] {
+            assert!(!names_no_machine(url), "{url}");
         }
     }
 }

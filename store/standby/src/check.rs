@@ -28,8 +28,8 @@ pub(crate) async fn before_start(source: &Client, config: &Config) -> Result<(),
     if listeners::is_guarded(source) {
         listeners::check_clients(config)?;
     }
-    // A client of its own, or following would begin with the endpoint after the one that passes.
-    let checked = source.at(urls).choose(|link| check_member(source, link, config)).await;
+    let checked = source.choose(|link| check_member(source, link, config)).await;
+    source.rewind();
     checked.map_err(|failures| failures.to_string())
 }
 

@@ -7,7 +7,7 @@ use kijabi_common::clock;
 use kijabi_proto::etcdserverpb::alarm_request::AlarmAction;
 use kijabi_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use kijabi_proto::standby::{FenceRequest, FenceResponse, Promotion};
-use kijabi_store_client::{self as source, Connection};
+use kijabi_store_client::{self as source, Client, Connection};
 use tonic::Code;
 
 use crate::error::Error;
@@ -74,20 +74,17 @@ pub(crate) async fn flaw(
     })
 }
 
-/// Connects to any member of the source.
-pub(crate) async fn connect(leader: &Leader, promotion: &Promotion) -> Option<Connection> {
-    for url in &promotion.running {
-        if let Ok(link) = connect_to(leader, url).await {
-            return Some(link);
-        }
-    }
-    None
+/// The members of the source that were running when the promotion began.
+pub(crate) fn members(leader: &Leader, promotion: &Promotion) -> Client {
+    leader.source.at(promotion.running.clone())
 }
 
-async fn connect_to(leader: &Leader, url: &str) -> Result<Connection, Error> {
-    let link = leader.source.connect(url).await?;
-    leader.check_cluster(url, link.status().await?.header.unwrap_or_default().cluster_id)?;
-    Ok(link)
+/// Connects to one of the [`members`], and to the next one each time.
+pub(crate) async fn connect(leader: &Leader, members: &Client) -> Result<Connection, Error> {
+    let is_source = |link: Connection| async move {
+        leader.check_cluster(&link.url, link.cluster_id().await?).map(|()| link)
+    };
+    Ok(members.choose(is_source).await?)
 }
 
 /// Both changes may be repeated. Of a Kijabi, only the leader takes them.
@@ -96,31 +93,30 @@ async fn change(
     promotion: &Promotion,
     lift: bool,
 ) -> Result<(Connection, Option<FenceResponse>), Error> {
-    let (token, started) = (promotion.token, clock::now());
-    let mut failure = Error::Transient("the source has no member".into());
-    while started.elapsed() < PATIENCE {
-        for url in &promotion.running {
-            let changing = async {
-                let link = connect_to(leader, url).await?;
-                let told = if promotion.is_etcd {
-                    let action = if lift { AlarmAction::Deactivate } else { AlarmAction::Activate };
-                    alarm(&link, action, token).await.map(|_| None)?
-                } else {
-                    Some(link.call(link.standby().fence(FenceRequest { token, lift })).await?)
-                };
-                Ok((link, told))
+    let token = promotion.token;
+    let members = members(leader, promotion);
+    let started = clock::now();
+    let mut untried = 1..promotion.running.len();
+    loop {
+        let changing = async {
+            let link = connect(leader, &members).await?;
+            let told = if promotion.is_etcd {
+                let action = if lift { AlarmAction::Deactivate } else { AlarmAction::Activate };
+                alarm(&link, action, token).await.map(|_| None)?
+            } else {
+                Some(link.call(link.standby().fence(FenceRequest { token, lift })).await?)
             };
-            match changing.await {
-                Err(Error::Source(error)) if error.has_code(Code::FailedPrecondition) => {
-                    return Err(error.into());
-                }
-                Err(error) => failure = error,
-                changed => return changed,
+            Ok((link, told))
+        };
+        match changing.await {
+            Err(Error::Source(error)) if error.has_code(Code::FailedPrecondition) => {
+                return Err(error.into());
             }
+            Err(Error::Source(_)) if untried.next().is_some() => {}
+            Err(_) if started.elapsed() < PATIENCE => tokio::time::sleep(RETRY_PAUSE).await,
+            changed => return changed,
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
     }
-    Err(failure)
 }
 
 /// Sets or lifts a `CORRUPT` alarm, or lists the alarms of all kinds.

@@ -1,16 +1,14 @@
 //! Keeps the replicated notes on the source current: its members, and whom it refuses. Every member
 //! needs them after a restart, a later leader too, and the source may be gone by then.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::Uri;
 use kijabi_common::clock;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{Notes, Role};
 use kijabi_server::standby::Replica;
-use kijabi_store_client::{Client, Connection, is_local};
+use kijabi_store_client::{Client, Connection};
 
 use crate::check;
 use crate::error::Error;
@@ -19,7 +17,6 @@ use crate::leader::Leader;
 const TEND_INTERVAL: Duration = Duration::from_secs(1);
 /// A member that ran an earlier version has skipped the notes, so they are repeated.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
-const MEMBER_URLS_MAX: usize = 256;
 
 pub(crate) fn read(replica: &Replica) -> Arc<Notes> {
     replica.read(|machine| machine.source_notes().cloned()).unwrap_or_default()
@@ -101,48 +98,23 @@ async fn amend(leader: &Leader, edit: impl Fn(&mut Notes)) -> Result<(), Error> 
 
 /// Records the source's voters, as `link` lists them now.
 pub(crate) async fn remember_members(leader: &Leader, link: &Connection) -> Result<(), Error> {
-    let voters = link.members().await?.into_iter().filter(|member| !member.is_learner);
-    let mut urls: Vec<String> = voters.flat_map(|member| member.client_ur_ls).collect();
-    // Here such a URL would mean another machine than there.
-    if urls.iter().any(|url| names_no_machine(url)) && !is_local(&link.url).await {
-        urls.retain(|url| !names_no_machine(url));
-    }
-    urls.sort();
-    urls.dedup();
-    urls.truncate(MEMBER_URLS_MAX);
-    amend(leader, |notes| notes.members.clone_from(&urls)).await
+    let voters = leader.source.learn(link).await?;
+    amend(leader, |notes| notes.voters = Some(voters.clone())).await
 }
 
-fn names_no_machine(url: &str) -> bool {
-    let uri = url.parse::<Uri>().unwrap_or_default();
-    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-    let is_any_machine = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
-    url.starts_with("unix") || host == "localhost" || host.parse().is_ok_and(is_any_machine)
+/// Tells the client of the voters that an earlier leader or process has recorded.
+pub(crate) fn recall_members(leader: &Leader) {
+    leader.source.recall(read(&leader.replica).voters.clone().unwrap_or_default());
 }
 
 /// The client URLs of the source's members that `--standby-of` does not name. A name that has been
 /// pointed at this member since is left out.
 pub(crate) async fn unnamed_members(replica: &Replica, source: &Client) -> Vec<String> {
     let mut urls = Vec::new();
-    for url in &read(replica).members {
-        if !source.urls().contains(url) && !check::is_own(url, replica.config()).await {
-            urls.push(url.clone());
+    for url in read(replica).voters.clone().unwrap_or_default().urls {
+        if !source.urls().contains(&url) && !check::is_own(&url, replica.config()).await {
+            urls.push(url);
         }
     }
     urls
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_url_that_every_machine_has_names_none() {
-        for url in ["http://localhost:2379", "https://[::1]:1", "http://0.0.0.0:1", "unix:///s"] {
-            assert!(names_no_machine(url), "{url}");
-        }
-        for url in ["http://etcd-1:2379", "https://192.0.2.1:2379", "http://[2001:db8::1]:1"] {
-            assert!(!names_no_machine(url), "{url}");
-        }
-    }
 }

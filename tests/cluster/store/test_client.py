@@ -51,6 +51,15 @@ def with_root(servers, program, size):
     return members
 
 
+def learns(place, *members):
+    """Waits for a segment that names the members."""
+
+    def names(segment):
+        return all(it.url.encode() in segment.read_bytes() for it in members)
+
+    eventually(lambda: any(map(names, place.glob("*.segment"))), "the members in the archive")
+
+
 def copies(standby, revision):
     def has():
         return int(standby.call("maintenance/status")["header"]["revision"]) >= revision
@@ -92,6 +101,48 @@ def test_copies_go_on_when_the_member_that_they_were_given_is_gone(servers, prog
     archiver.reaches(revision)
     copies(standby, revision)
     assert len(spans(place)) == 1 and restored(servers, place) == dump(others[0])
+
+
+@each_program
+def test_copies_that_restart_remember_the_members_and_a_promotion_finds_them(servers, program, place):
+    given, *others = members = cluster(servers, 3)
+    start(program, *members)
+    given_id = f"{given.put('before')['member_id']:x}"
+    archiver = Archiver(given, place)
+    standby = standby_of(servers, given.url)
+    learns(place, *others)
+    # It compares hashes, and so reports success, only after it has noted the members.
+    eventually(lambda: run("kijabi", "standby", "status", f"--endpoints={standby.url}"), pause=0.5)
+    archiver.stop()
+    kill(standby, given)
+    remove = ["kijabi", "store", "member", "remove", given_id, f"--endpoints={endpoints(*others)}"]
+    eventually(lambda: run(*remove), pause=0.5)
+    revision = others[0].put("after")["revision"]
+    archiver.start()
+    standby.start(KIJABI, f"--standby-of={given.url}")
+    archiver.reaches(revision)
+    copies(standby, revision)
+    assert len(spans(place)) == 1
+    stop = f"--stop-command=kill -9 {others[0].process.pid} {others[1].process.pid}"
+    assert "promoted at" in run("kijabi", "standby", "promote", stop, f"--endpoints={standby.url}")
+    assert standby.put("promoted")["revision"] == revision + 1
+
+
+@pytest.mark.parametrize("has_password", [True, False], ids=["password", "other-endpoints"])
+def test_an_archive_does_not_redirect_a_password_or_other_endpoints(servers, place, has_password):
+    if has_password:
+        given, *others = with_root(servers, KIJABI, 3)
+    else:
+        given, *others = members = cluster(servers, 3)
+        start(KIJABI, *members)
+    login = ["--user=root:pw"] if has_password else []
+    archiver = Archiver(given, place, *login)
+    learns(place, *others)
+    archiver.stop()
+    kill(given)
+    url = given.url if has_password else Member(servers, "absent").url
+    code, said = attempt("kijabi", "backup", "archive", place, f"--endpoints={url}", *login)
+    assert code == 1 and url in said and not any(it.url in said for it in others), said
 
 
 @each_program

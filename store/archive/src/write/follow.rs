@@ -210,6 +210,7 @@ impl Session<'_> {
         archiver.horizon.lock().apply(header);
         header.stamp(clock::wall_ms() + 1, archiver.interval().as_millis() as u64);
         header.writer = archiver.identity;
+        header.voters = Some(archiver.source.voters()).filter(|it| !it.endpoints.is_empty());
         header.keep_ms = archiver.options.keep.map_or(header.keep_ms, |it| it.as_millis() as u64);
         let (folder, sequence, file) = (&archiver.folder, header.sequence, self.draft.encode());
         let head_of = async |sequence| folder.read(&Segment::name(sequence), HEAD_BYTES).await;

@@ -143,9 +143,11 @@ impl Archiver {
 
     /// Fails unless one endpoint admits it, and the destination can be listed and written.
     pub async fn check(&self) -> anyhow::Result<()> {
-        // A client of its own, or archiving would begin with the endpoint after the one that passes.
-        self.source.at(self.source.urls()).choose(check_member).await?;
-        self.files.find().await?.tail(&self.folder).await?;
+        if let Some(tail) = self.files.find().await?.tail(&self.folder).await? {
+            self.recall_members(&tail.header);
+        }
+        self.source.choose(check_member).await?;
+        self.source.rewind();
         probe(&self.folder).await?;
         snapshot::work_file(&self.options.work_dir).map(drop)
     }
@@ -157,6 +159,13 @@ impl Archiver {
             () = self.keep_following(stop) => {}
             never = upkeep::run(self) => match never {},
             never = self.metrics.update(self.options.max_lag) => match never {},
+        }
+    }
+
+    /// Others may be able to write to the destination, and must not get a password by naming a member.
+    fn recall_members(&self, last: &Header) {
+        if self.source.flags().guards_password() {
+            self.source.recall(last.voters.clone().unwrap_or_default());
         }
     }
 
@@ -295,6 +304,7 @@ impl Archiver {
             let now = link.head().await?;
             memory.is_stranger = head.is_none() || resume::contradiction(&last, &now).is_some();
             ensure!(!memory.is_stranger, "another archiver writes another store's revisions there");
+            self.recall_members(&last);
             if head.is_some_and(|it| it.revision <= last.revision) {
                 self.metrics.succeed(&last);
                 head = Some(now);

@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::transport::Transport;
 
 impl Connection {
-    fn cluster(&self) -> ClusterClient<Transport> {
+    pub(crate) fn cluster(&self) -> ClusterClient<Transport> {
         ClusterClient::new(self.channel())
     }
 
@@ -25,6 +25,11 @@ impl Connection {
     /// The id of the member that answers.
     pub async fn member_id(&self) -> Result<u64, Error> {
         Ok(self.status().await?.header.unwrap_or_default().member_id)
+    }
+
+    /// The id of its cluster.
+    pub async fn cluster_id(&self) -> Result<u64, Error> {
+        Ok(self.status().await?.header.unwrap_or_default().cluster_id)
     }
 
     /// Adds a member.

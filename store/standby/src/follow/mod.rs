@@ -22,10 +22,9 @@ use kijabi_store_client::{self as source, Connection, FirstEvent, Follower};
 
 use self::schedule::{Due, SEED_AGAIN, Schedule};
 use self::verify::compact;
-use crate::check;
 use crate::error::Error;
-use crate::fence;
 use crate::leader::{Leader, Task};
+use crate::{check, fence, notes};
 
 const RECONNECT: Backoff = Backoff { min: Duration::from_millis(50), max: Duration::from_secs(2) };
 /// The pause while an operator is needed. Each attempt costs the source a login and a scan.
@@ -111,11 +110,11 @@ async fn follow(
         failure = copying => failure,
         failure = keep_polling(leader, link, checked) => failure,
         failure = checked.wait().then(|()| schedule.run(leader, link)) => failure,
-        never = leader.source.keep_learning(link) => match never {},
     }
 }
 
 async fn connect(leader: &Leader) -> Result<Connection, Error> {
+    notes::recall_members(leader);
     if leader.replica.record().role() != Role::Fenced {
         return Ok(leader.source.choose(|link| check_member(leader, link)).await?);
     }

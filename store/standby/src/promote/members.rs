@@ -63,78 +63,69 @@ pub(super) async fn find(leader: &Leader) -> Result<(Connection, Promotion), Err
 }
 
 async fn connect(leader: &Leader) -> Result<Connection, Error> {
-    let (mut failures, mut is_lost) = (Vec::new(), true);
-    for url in &leader.source.urls() {
-        match ask(leader, url).await {
-            (Ok(link), _) => return Ok(link),
-            (Err(error @ Error::Diverged(_)), _) => return Err(error),
-            (Err(error), answers) => {
-                failures.push(error.to_string());
-                is_lost &= !answers;
-            }
+    notes::recall_members(leader);
+    leader.source.rewind();
+    let observe = |link: Connection| async move {
+        match leader.observe(&link).await {
+            Ok(_) => Ok(Ok(link)),
+            // No other member can refute it.
+            Err(error @ Error::Diverged(_)) => Ok(Err(error)),
+            Err(error) => Err(error),
         }
-    }
-    let advice = match (is_lost, unnamed_survivor(leader).await) {
-        (_, Some(answer)) => format!(". The source is not lost: {answer}; name it in --standby-of"),
-        (true, None) => ". If the source is lost, use --force".to_owned(),
-        (false, None) => String::new(),
     };
-    refuse(format!("{}{advice}", failures.join("; ")))
+    let failures = match leader.source.choose(observe).await {
+        Ok(observed) => return observed,
+        Err(failures) => failures,
+    };
+    match survivor(leader).await {
+        Some(answer) => refuse(format!("{failures}. The source is not lost: {answer}")),
+        None => refuse(format!("{failures}. If the source is lost, use --force")),
+    }
 }
 
 /// Asks the endpoints and all other members that the source is known to have. Says which one
 /// answers, if any does.
 pub(super) async fn survivor(leader: &Leader) -> Option<String> {
-    let urls = leader.source.urls();
-    let named = join_all(urls.iter().map(|url| answer(leader, url)));
-    let (named, unnamed) = tokio::join!(named, unnamed_survivor(leader));
-    named.into_iter().flatten().next().or(unnamed)
-}
-
-async fn unnamed_survivor(leader: &Leader) -> Option<String> {
-    let urls = notes::unnamed_members(&leader.replica, &leader.source).await;
-    let answers = join_all(urls.iter().map(|url| unnamed_answer(leader, url))).await;
-    answers.into_iter().flatten().next()
+    let named = leader.source.urls();
+    let unnamed = notes::unnamed_members(&leader.replica, &leader.source).await;
+    let (named, unnamed) = tokio::join!(
+        join_all(named.iter().map(|url| answer(leader, url))),
+        join_all(unnamed.iter().map(|url| unnamed_answer(leader, url))),
+    );
+    named.into_iter().chain(unnamed).flatten().next()
 }
 
 async fn unnamed_answer(leader: &Leader, url: &str) -> Option<String> {
-    if leader.source.may_log_in(url).await {
-        return answer(leader, url).await;
-    }
-    (probe(url).await == Port::Accepts).then(|| format!("{url} takes connections"))
+    let answer = if leader.source.may_log_in(url).await {
+        answer(leader, url).await?
+    } else {
+        (probe(url).await == Port::Accepts).then(|| format!("{url} takes connections"))?
+    };
+    Some(format!("{answer}, and --standby-of does not name it"))
 }
 
+/// Says how `url` answers, if that may be the source. One that turns the standby away may well serve
+/// others, or have a successor.
 async fn answer(leader: &Leader, url: &str) -> Option<String> {
-    let (asked, answers) = ask(leader, url).await;
-    let how = asked.err().map(|error| format!(" ({error})")).unwrap_or_default();
-    answers.then(|| format!("{url} answers{how}"))
-}
-
-/// Reads the source's position at an endpoint, and tells whether the source may be what answers
-/// there. One that turns the standby away may well serve others, or have a successor.
-async fn ask(leader: &Leader, url: &str) -> (Result<Connection, Error>, bool) {
-    let started = clock::now();
-    let attempt = || async {
-        let link = leader.source.connect(url).await?;
-        leader.observe(&link).await.map(|_| link)
-    };
+    let attempt = || async { leader.observe(&leader.source.connect(url).await?).await };
+    let mut started = clock::now();
+    let mut asked = attempt().await;
     // One unanswered call is not silence: it may have been lost with a connection that closed.
-    let (started, asked) = match attempt().await {
-        Err(Error::Source(error)) if error.has_code(Code::DeadlineExceeded) => {
-            (clock::now(), attempt().await)
-        }
-        asked => (started, asked),
-    };
-    let answers = match &asked {
+    if matches!(&asked, Err(Error::Source(error)) if error.has_code(Code::DeadlineExceeded)) {
+        started = clock::now();
+        asked = attempt().await;
+    }
+    let Err(error) = asked else { return Some(format!("{url} answers")) };
+    let answers = match error {
         // Another cluster or history.
-        Err(Error::Blocked(_) | Error::Diverged(_)) => false,
-        Err(Error::Source(source::Error::Failed { .. })) => {
+        Error::Blocked(_) | Error::Diverged(_) => false,
+        Error::Source(source::Error::Failed { .. }) => {
             started.elapsed() < leader.source.flags().dial_timeout()
                 && probe(url).await == Port::Accepts
         }
         _ => true,
     };
-    (asked, answers)
+    answers.then(|| format!("{url} answers ({error})"))
 }
 
 /// An earlier Kijabi expires leases in spite of an alarm. Its call for several transactions tells

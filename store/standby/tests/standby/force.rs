@@ -68,7 +68,9 @@ async fn a_member_that_joined_later_is_asked() {
     .await;
     eventually("the first member goes", async || new.member_remove(first).await.ok()).await;
     source.stop().await;
-    assert_not_lost(&standby).await;
+    let refusal = standby.step(Step::Force).await.unwrap_err();
+    assert!(refusal.starts_with("the source is not lost"), "{refusal}");
+    eventually("it is fenced", async || standby.step(Step::Prepare).await.ok()).await;
     tokio::join!(standby.stop(), joined.stop());
 }
 

@@ -11,7 +11,9 @@ use kijabi_proto::etcdserverpb::PutRequest;
 use kijabi_proto::mvccpb::Event;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::promotion::Phase;
-use kijabi_proto::standby::{Begin, Install, Notes, Part, Promotion, Revisions, Seal, Stage};
+use kijabi_proto::standby::{
+    Begin, Install, Notes, Part, Promotion, Revisions, Seal, Stage, Voters,
+};
 use prost::Message as _;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -154,7 +156,7 @@ fn planted_faults_are_found() {
 /// A version without notes skips their field, and sees the command before it.
 #[test]
 fn notes_leave_the_digest_of_a_version_that_skips_them() {
-    let notes = Notes { members: vec!["http://m:1".into()], is_guarded: true, lacks_users: true };
+    let notes = Notes { voters: Some(Voters::default()), is_guarded: true, lacks_users: true };
     let change = Change::Notes(notes.clone());
     let stand_in = Change::Halt(String::new());
     let payload = standby::encode_entry(1, 2, change.clone());
