@@ -9,6 +9,7 @@ use bytes::{Buf as _, Bytes};
 use kijabi_machine::Row;
 use kijabi_proto::mvccpb::Event;
 use kijabi_proto::standby::{Lease, Voters};
+use kijabi_store_client::Seen;
 use prost::Message;
 use ring::digest::{Context, SHA256, digest};
 
@@ -123,6 +124,11 @@ impl Header {
     pub(crate) fn window(&self) -> std::time::Duration {
         const DEFAULT_MS: u64 = 72 * 3_600_000;
         std::time::Duration::from_millis(if self.keep_ms == 0 { DEFAULT_MS } else { self.keep_ms })
+    }
+
+    /// How far the source had got. A later read of it must not be behind that.
+    pub(crate) fn seen(&self) -> Seen {
+        Seen { cluster_id: self.cluster_id, revision: self.revision, raft_index: self.raft_index }
     }
 
     /// Dates it. Time in which no archiver ran is not archived, nor is a jump of the clock.

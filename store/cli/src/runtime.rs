@@ -41,6 +41,15 @@ where
     run_boxed(Box::new(|shutdown| Box::pin(role(shutdown))))
 }
 
+/// Runs a short command on this thread. A signal ends the process at once.
+pub(crate) fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let done = runtime.block_on(command);
+    // The lookup of another endpoint's name may still hang.
+    runtime.shutdown_background();
+    done
+}
+
 /// Boxed, so that the runtime's code is compiled once and not for each command.
 type Role<'a> = Box<dyn FnOnce(Shutdown) -> LocalBoxFuture<'a, anyhow::Result<()>> + 'a>;
 

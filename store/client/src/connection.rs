@@ -47,9 +47,16 @@ impl Connection {
         limit: Duration,
         call: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Error> {
-        let answer = tokio::time::timeout(limit, call).await;
-        let answer = answer.map_err(|_| Error::timeout(&self.url, limit))?;
-        answer.map_err(|status| Error::of(&self.url, &status))
+        self.in_time(limit, call).await?.map_err(|status| Error::of(&self.url, &status))
+    }
+
+    /// Awaits any work with this member for `limit`.
+    pub(crate) async fn in_time<F: Future>(
+        &self,
+        limit: Duration,
+        work: F,
+    ) -> Result<F::Output, Error> {
+        tokio::time::timeout(limit, work).await.map_err(|_| Error::timeout(&self.url, limit))
     }
 
     /// etcd's Maintenance service.

@@ -6,6 +6,11 @@ use std::time::Duration;
 use kijabi_proto::EtcdError;
 use tonic::{Code, Status};
 
+/// How rustls reports a server that wants a client certificate, by its version of TLS and of Go. Only
+/// the text passes through HTTP/2.
+const CERTIFICATE_ALERTS: [&str; 3] =
+    ["alert: CertificateRequired", "alert: BadCertificate", "alert: HandshakeFailure"];
+
 /// Why a member gave no answer.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -107,6 +112,12 @@ impl Error {
     /// Whether it is [`Self::Failed`] with this code.
     pub fn has_code(&self, wanted: Code) -> bool {
         matches!(self, Self::Failed { code, .. } if *code == wanted)
+    }
+
+    /// Whether the member has refused the connection for want of a client certificate.
+    pub fn wants_certificate(&self) -> bool {
+        let is_alert = |reason: &str| CERTIFICATE_ALERTS.iter().any(|it| reason.contains(it));
+        matches!(self, Self::Failed { reason, .. } if is_alert(reason))
     }
 
     /// The member's own words, without its URL or any advice, as etcdctl prints them.

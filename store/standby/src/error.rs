@@ -3,10 +3,6 @@
 use kijabi_server::standby::{Demands, ReplicaError};
 use kijabi_store_client::{self as source, Failures};
 
-/// How rustls reports a server that wants a client certificate, by its version of TLS and of Go.
-const CERTIFICATE_ALERTS: [&str; 3] =
-    ["alert: CertificateRequired", "alert: BadCertificate", "alert: HandshakeFailure"];
-
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error(transparent)]
@@ -30,14 +26,11 @@ pub(crate) enum Error {
 impl Error {
     /// What the source has refused the standby itself for.
     pub(crate) fn demands(&self) -> Demands {
-        let is_alert = |text: &str| CERTIFICATE_ALERTS.iter().any(|it| text.contains(it));
         match self {
-            Self::Source(source::Error::Failed { reason, .. }) => {
-                Demands { certificate: is_alert(reason), login: false }
-            }
-            Self::Source(source::Error::Denied { .. }) => {
-                Demands { certificate: false, login: true }
-            }
+            Self::Source(error) => Demands {
+                certificate: error.wants_certificate(),
+                login: matches!(error, source::Error::Denied { .. }),
+            },
             Self::NoMember(Failures(all)) => Demands {
                 certificate: all.iter().any(|it| it.demands().certificate),
                 login: all.iter().any(|it| it.demands().login),

@@ -92,14 +92,20 @@ def test_copies_go_on_when_the_member_that_they_were_given_is_gone(servers, prog
     start(program, *members)
     archiver = Archiver(given, place)
     standby = standby_of(servers, given.url)
+    printed = servers.directory / "printed"
+    watch = ["kijabi", "kv", "watch", "", "--prefix", "--rev=1", f"--endpoints={given.url}"]
+    servers.spawn(*watch, stdout=servers.enter_context(printed.open("w")))
     for _ in range(2):
         revision = given.put("before")["revision"]
         archiver.reaches(revision)
         copies(standby, revision)
+    eventually(lambda: printed.read_text().count("before") == 2)
+    eventually(lambda: run("kijabi", "standby", "status", f"--endpoints={standby.url}"), pause=0.5)
     kill(given)
     revision = others[0].put("after")["revision"]
     archiver.reaches(revision)
     copies(standby, revision)
+    eventually(lambda: "after" in printed.read_text())
     assert len(spans(place)) == 1 and restored(servers, place) == dump(others[0])
 
 

@@ -56,6 +56,16 @@ const RULES: &[(&[&str], &[&str], &str)] = &[
     (&["== Method::HEAD"], &["common/net/"], "kijabi_net::head"),
     (&["body::stream("], &["controlplane/apiserver/src/base/streamed.rs"], "streamed::body"),
     (&["AuthClient::new("], &["store/client/"], "kijabi_store_client"),
+    (
+        &[
+            "WatchClient::new(",
+            "LeaseClient::new(",
+            "ClusterClient::new(",
+            "MaintenanceClient::new(",
+        ],
+        &["store/client/", "store/proxy/", "controlplane/apiserver/src/backend/storage/"],
+        "kijabi_store_client",
+    ),
     (&["Some(\"Succeeded\" | \"Failed\")"], &["controlplane/client/"], "kijabi_client::pods"),
     (
         &["=> status.code,", "status.reason == reason"],

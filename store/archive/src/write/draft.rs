@@ -85,7 +85,7 @@ impl Draft {
 
     /// Closes the open leases. Each is asked for again at its next event, since a client may grant
     /// an id anew.
-    pub(super) fn answer(&mut self, leases: impl Iterator<Item = Lease>) {
+    pub(super) fn answer(&mut self, leases: Vec<Lease>) {
         self.header.leases.extend(leases);
         self.header.open_leases.clear();
         self.named_leases.clear();

@@ -8,12 +8,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
-use kijabi_common::clock::{self, Instant};
+use kijabi_common::clock;
 use kijabi_common::tasks::{self, Shutdown};
-use kijabi_proto::standby::Lease;
 use kijabi_store_client::{self as source, Connection, Follower, Head};
 use tokio::sync::mpsc;
 use tokio::time::Interval;
@@ -29,9 +27,6 @@ use crate::snapshot;
 const MARK_INTERVAL: Duration = Duration::from_millis(250);
 /// Readings that wait while a segment is written.
 const READINGS_MAX: usize = 4_096;
-const QUESTIONS_IN_FLIGHT_MAX: usize = 32;
-/// How long a watch may be silent about revisions that the source is known to have.
-const SILENCE_MAX: Duration = Duration::from_secs(120);
 /// How long a stopping archiver waits for a segment of the source's last revisions.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -54,8 +49,6 @@ struct Session<'a> {
     draft: &'a mut Draft,
     revisions: Follower,
     readings: mpsc::Receiver<Result<Reading, source::Error>>,
-    /// When the watch last brought events, or lacked none.
-    heard: Instant,
     bytes: u64,
     /// The source's revision when the archiver was told to stop.
     last: Option<i64>,
@@ -69,9 +62,8 @@ pub(super) async fn run(
     stop: &Shutdown,
 ) -> anyhow::Result<End> {
     let (sender, readings) = mpsc::channel(READINGS_MAX);
-    let (heard, compacted) = (clock::now(), draft.header.compacted);
-    let mut session =
-        Session { archiver, link, draft, revisions, readings, heard, bytes: 0, last: None };
+    let compacted = draft.header.compacted;
+    let mut session = Session { archiver, link, draft, revisions, readings, bytes: 0, last: None };
     let reading = async {
         let Err(error) = keep_reading(link, compacted, archiver.interval(), &sender).await;
         let _ = sender.send(Err(error)).await;
@@ -127,17 +119,14 @@ impl Session<'_> {
         while !self.draft.is_full() {
             tokio::select! {
                 batch = self.revisions.next() => match batch {
-                    Ok(batch) => {
-                        self.draft.push(batch);
-                        self.heard = clock::now();
-                    }
+                    Ok(batch) => self.draft.push(batch),
                     Err(why @ source::Error::Restored(_)) => {
                         return Ok(Some(End::Broken(Break::Restored(why.to_string()))));
                     }
                     Err(error) => return Err(error.into()),
                 },
                 Some(reading) = self.readings.recv() => {
-                    if let Some(found) = self.note(reading?)? {
+                    if let Some(found) = self.note(reading?) {
                         return Ok(Some(End::Broken(found)));
                     }
                     self.ask_leases().await?;
@@ -152,27 +141,23 @@ impl Session<'_> {
         self.complete().await.map(|()| None)
     }
 
-    fn note(&mut self, reading: Reading) -> anyhow::Result<Option<Break>> {
+    fn note(&mut self, reading: Reading) -> Option<Break> {
         let Reading { head, answered_ms, compacted } = reading;
         let header = &mut self.draft.header;
         if let Some(found) = resume::contradiction(header, &head) {
-            return Ok(Some(found));
+            return Some(found);
         }
         header.raft_index = head.raft_index.unwrap_or(header.raft_index);
         header.compacted = compacted;
-        if head.revision <= header.revision {
-            self.heard = clock::now();
-        }
-        ensure!(self.heard.elapsed() < SILENCE_MAX, "the source's watch is silent");
         self.draft.mark(Mark { asked_ms: head.time_ms, answered_ms, revision: head.revision });
-        Ok(None)
+        None
     }
 
     /// Returns `None` if a full segment has not reached the last revision.
     async fn drain(&mut self) -> anyhow::Result<Option<End>> {
         let (head, compacted) = (self.link.head().await?, self.draft.header.compacted);
         let reading = Reading { head, answered_ms: clock::wall_ms() + 1, compacted };
-        if let Some(Break::Gap(why) | Break::Restored(why)) = self.note(reading)? {
+        if let Some(Break::Gap(why) | Break::Restored(why)) = self.note(reading) {
             bail!(why);
         }
         let last = *self.last.get_or_insert(head.revision);
@@ -193,13 +178,8 @@ impl Session<'_> {
 
     /// A lease that is gone already stays unknown.
     async fn ask_leases(&mut self) -> anyhow::Result<()> {
-        let link = self.link;
-        let ask =
-            |id| async move { link.lease_ttl(id).await.map(|it| it.map(|ttl| Lease { id, ttl })) };
-        let questions = stream::iter(self.draft.header.open_leases.clone()).map(ask);
-        let answers: Vec<_> =
-            questions.buffer_unordered(QUESTIONS_IN_FLIGHT_MAX).try_collect().await?;
-        self.draft.answer(answers.into_iter().flatten());
+        let leases = self.link.granted(self.draft.header.open_leases.clone()).await?;
+        self.draft.answer(leases);
         Ok(())
     }
 

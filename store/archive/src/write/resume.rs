@@ -32,9 +32,7 @@ type Resumed = Result<Follower, Break>;
 
 /// What a linearizable read of the source tells against the chain.
 pub(super) fn contradiction(last: &Header, head: &Head) -> Option<Break> {
-    let revision = last.until.revision;
-    let seen = Seen { cluster_id: last.cluster_id, revision, raft_index: last.raft_index };
-    if let Err(why) = head.check_continues(seen) {
+    if let Err(why) = head.check_continues(Seen { revision: last.until.revision, ..last.seen() }) {
         return Some(Break::Restored(format!("the source was restored or replaced: {why}")));
     }
     let has_gone_back = head.time_ms + CLOCK_STEP_MS_MAX < last.until.asked_ms;

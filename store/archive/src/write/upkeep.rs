@@ -89,13 +89,12 @@ fn is_snapshot_due(index: &Index, last: &Header, keep: Duration) -> bool {
 
 /// Returns how long the source was busy with it.
 async fn take_snapshot(archiver: &Archiver, before: &Written) -> anyhow::Result<Duration> {
-    let Header { chain, timeline, cluster_id, attached_at, .. } = *before.header;
+    let Header { chain, timeline, attached_at, .. } = *before.header;
     super::probe(&archiver.folder).await?;
     let link = super::check_member(archiver.source.connect(&before.url).await?).await?;
     let started = clock::now();
     let head = link.head().await?;
-    let is_same = head.cluster_id == cluster_id && head.revision >= before.header.revision;
-    ensure!(is_same, "the source has changed");
+    head.check_continues(before.header.seen()).context("the source has changed")?;
     let taken = snapshot::take(&link, head, 0, &archiver.options.work_dir).await?;
     let (took, mut ticks) = (started.elapsed(), clock::every(archiver.interval() / 4));
     // A later mark in the same chain shows that the snapshot is of the chain's history.

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use kijabi_common::size::size;
 use kijabi_proto::etcdserverpb::RangeRequest;
-use kijabi_proto::etcdserverpb::kv_client::KvClient;
 use kijabi_proto::usage::usage_client::UsageClient;
 use kijabi_proto::usage::{Size, SizesRequest};
 use kijabi_server::usage::{Busiest, Sum as _};
@@ -115,7 +114,7 @@ async fn from_keys(flags: &Groups, member: &Connection, sums: &mut Sums) -> anyh
     let mut request = RangeRequest { key, range_end, limit: PAGE_KEYS_MIN, ..Default::default() };
     loop {
         let bytes_max = if request.limit > 1 { PAGE_BYTES_MAX } else { usize::MAX };
-        let mut client = KvClient::new(member.channel()).max_decoding_message_size(bytes_max);
+        let mut client = member.kv().max_decoding_message_size(bytes_max);
         let page = match member.call(client.range(request.clone())).await {
             Ok(page) => page,
             Err(Error::Compacted) if request.revision > 0 => {

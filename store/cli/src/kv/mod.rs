@@ -20,13 +20,13 @@ pub use self::flags::Kv;
 use self::flags::{Command, Format, Get};
 pub(crate) use self::print::{cell, visible};
 use crate::output::plain;
+use crate::runtime;
 
 /// No member takes a larger request.
 const VALUE_BYTES_MAX: u64 = 128 << 20;
 
 pub fn run(kv: &Kv) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let done = runtime.block_on(async {
+    let done = runtime::block_on(async {
         match &kv.command {
             Command::Get(flags) => get(kv, flags).await,
             Command::Put { key, value, lease } => put(kv, key, value.as_deref(), *lease).await,
@@ -37,8 +37,6 @@ pub fn run(kv: &Kv) -> anyhow::Result<()> {
             Command::Top(flags) => top::run(kv, flags).await,
         }
     });
-    // The lookup of another endpoint's name may still hang.
-    runtime.shutdown_background();
     done.or_else(|error| match error.downcast_ref::<io::Error>() {
         // A closed pipe is not an error.
         Some(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -52,16 +50,20 @@ impl Kv {
     }
 
     async fn member(&self) -> anyhow::Result<Connection> {
-        let describe = |error: &Error| match error {
-            // The advice is for commands that need the role root.
-            Error::Denied { url, reason } => format!("{url}: {reason}"),
-            _ => error.to_string(),
-        };
-        let chosen = self.client().serving().await;
-        chosen.map_err(|failures| {
-            anyhow!(Failures(failures.0.iter().map(describe).collect()).to_string())
-        })
+        member(&self.client()).await
     }
+}
+
+async fn member(client: &Client) -> anyhow::Result<Connection> {
+    let describe = |error: &Error| match error {
+        // The advice is for commands that need the role root.
+        Error::Denied { url, reason } => format!("{url}: {reason}"),
+        _ => error.to_string(),
+    };
+    let chosen = client.serving().await;
+    chosen.map_err(|failures| {
+        anyhow!(Failures(failures.0.iter().map(describe).collect()).to_string())
+    })
 }
 
 async fn get(kv: &Kv, flags: &Get) -> anyhow::Result<()> {

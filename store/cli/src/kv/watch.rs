@@ -3,14 +3,9 @@
 use std::time::Duration;
 
 use anyhow::bail;
-use futures::{StreamExt as _, stream};
 use kijabi_proto::etcdserverpb as pb;
-use kijabi_proto::etcdserverpb::watch_client::WatchClient;
-use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
 use kijabi_store_client::{Connection, Error};
 use serde_json::{Value, json};
-use tonic::Request;
-use tonic::metadata::MetadataValue;
 
 use super::flags::{Format, Keys, Kv};
 use super::print;
@@ -28,10 +23,15 @@ pub(super) async fn run(kv: &Kv, keys: &Keys, start_revision: i64) -> anyhow::Re
         progress_notify: true,
         ..Default::default()
     };
-    let (mut connection, mut said) = (Ok(kv.member().await?), String::new());
+    let client = kv.client();
+    let mut connection = Ok(super::member(&client).await?);
+    let mut said = String::new();
     loop {
-        let failure = match connection {
-            Ok(connection) => follow(kv, &connection, &mut watch).await?,
+        let failure: anyhow::Error = match connection {
+            Ok(connection) => tokio::select! {
+                broken = follow(kv, &connection, &mut watch) => broken?.into(),
+                never = client.keep_learning(&connection) => match never {},
+            },
             Err(error) => error,
         };
         let failure = print::visible(plain(&failure).as_bytes());
@@ -40,7 +40,7 @@ pub(super) async fn run(kv: &Kv, keys: &Keys, start_revision: i64) -> anyhow::Re
             said = failure;
         }
         tokio::time::sleep(RETRY).await;
-        connection = kv.member().await;
+        connection = super::member(&client).await;
     }
 }
 
@@ -49,20 +49,15 @@ async fn follow(
     kv: &Kv,
     connection: &Connection,
     watch: &mut pb::WatchCreateRequest,
-) -> anyhow::Result<anyhow::Error> {
-    let create =
-        pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch.clone())) };
-    let mut request = Request::new(stream::iter([create]).chain(stream::pending()));
-    request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-    let mut client = WatchClient::new(connection.channel()).max_decoding_message_size(usize::MAX);
-    let mut responses = match connection.call(client.watch(request)).await {
+) -> anyhow::Result<Error> {
+    let mut responses = match connection.watch(watch.clone()).await {
         Ok(responses) => responses,
-        Err(error) => return Ok(error.into()),
+        Err(error) => return Ok(error),
     };
-    while let Some(response) = responses.next().await {
-        let response = match response {
+    loop {
+        let response = match responses.next().await {
             Ok(response) => response,
-            Err(status) => return Ok(Error::of(&connection.url, &status).into()),
+            Err(error) => return Ok(error),
         };
         if response.compact_revision > 0 {
             let (wanted, oldest) = (watch.start_revision, response.compact_revision);
@@ -79,7 +74,6 @@ async fn follow(
             watch.start_revision = watch.start_revision.max(next);
         }
     }
-    Ok(anyhow::anyhow!("the member ended the watch"))
 }
 
 fn show(format: Format, response: &pb::WatchResponse) -> std::io::Result<()> {

@@ -15,6 +15,7 @@ use kijabi_store_client::{Client, Connection, StoreFlags, initial_cluster};
 
 use crate::host::Host;
 use crate::output::{plain, say};
+use crate::runtime;
 
 /// List, add, remove, promote, update or replace the members of a store.
 #[derive(Debug, Parser)]
@@ -108,43 +109,31 @@ fn run(host: &Host, given: &ArgMatches) -> anyhow::Result<()> {
     if let Command::Replace(replace) = command {
         return replace::run(host, store, replace);
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let done = runtime.block_on(async move {
+    runtime::block_on(async move {
         let client = store.any().await?;
         match command {
-            Command::List => list(&client).await,
+            Command::List => list(&client).await?,
             Command::Add { name, peer_urls, learner } => {
                 let added = client.add(peer_urls, learner).await?;
                 let member = added.member.context("the answer names no member")?;
-                let cluster = added.header.unwrap_or_default().cluster_id;
-                say(format_args!("Member {:16x} added to cluster {cluster:16x}", member.id));
+                report(member.id, "added to", added.header);
                 say(format_args!("\n{}", environment(&name, &member, &added.members)));
-                Ok(())
             }
-            Command::Remove { id } => {
-                let removed = client.remove(id).await?;
-                let cluster = removed.header.unwrap_or_default().cluster_id;
-                say(format_args!("Member {id:16x} removed from cluster {cluster:16x}"));
-                Ok(())
-            }
-            Command::Promote { id } => {
-                let promoted = client.promote(id).await?;
-                let cluster = promoted.header.unwrap_or_default().cluster_id;
-                say(format_args!("Member {id:16x} promoted in cluster {cluster:16x}"));
-                Ok(())
-            }
+            Command::Remove { id } => report(id, "removed from", client.remove(id).await?.header),
+            Command::Promote { id } => report(id, "promoted in", client.promote(id).await?.header),
             Command::Update { id, peer_urls } => {
-                let updated = client.update(id, peer_urls).await?;
-                let cluster = updated.header.unwrap_or_default().cluster_id;
-                say(format_args!("Member {id:16x} updated in cluster {cluster:16x}"));
-                Ok(())
+                report(id, "updated in", client.update(id, peer_urls).await?.header);
             }
             Command::Replace(_) => unreachable!("it has a runtime of its own"),
         }
-    });
-    // The lookup of another endpoint's name may still hang.
-    runtime.shutdown_background();
-    done
+        Ok(())
+    })
+}
+
+/// Prints a change of members as etcdctl does.
+fn report(id: u64, change: &str, header: Option<pb::ResponseHeader>) {
+    let cluster = header.unwrap_or_default().cluster_id;
+    say(format_args!("Member {id:16x} {change} cluster {cluster:16x}"));
 }
 
 async fn list(client: &Connection) -> anyhow::Result<()> {

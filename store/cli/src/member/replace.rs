@@ -58,8 +58,7 @@ impl Successor {
 
 pub(crate) fn run(host: &Host, access: Client, replace: Replace) -> anyhow::Result<()> {
     if replace.flags.is_empty() {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        return runtime.block_on(async move {
+        return runtime::block_on(async move {
             let successor = exchange(&access, &replace).await?;
             say(format_args!("start it on its empty directory with its usual flags and"));
             say(format_args!("  {} store {}", host.name, successor.flags().join(" ")));
@@ -70,9 +69,7 @@ pub(crate) fn run(host: &Host, access: Client, replace: Replace) -> anyhow::Resu
     let (config, _) = parse(&replace.flags, &[])?;
     (host.check_data_dir)(&config.data_dir)?;
     check_data_dir(&config)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let successor = runtime.block_on(exchange(&access, &replace))?;
-    drop(runtime);
+    let successor = runtime::block_on(exchange(&access, &replace))?;
     let (config, options) = parse(&replace.flags, &successor.flags())?;
     kijabi_server::logging::init(&config)?;
     runtime::run(|shutdown| async move {

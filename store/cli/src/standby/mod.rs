@@ -11,6 +11,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use kijabi_store_client::StoreFlags;
 
 use crate::kv::visible;
+use crate::runtime;
 
 #[derive(Args, Debug)]
 #[command(mut_arg("dial_timeout", |it| it.default_value("2s")))]
@@ -62,13 +63,7 @@ struct Promote {
 
 pub fn run(standby: &Standby) -> anyhow::Result<()> {
     let done = match &standby.command {
-        Command::Status { output } => {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            let done = runtime.block_on(status::run(&standby.flags, *output));
-            // The lookup of another endpoint's name may still hang.
-            runtime.shutdown_background();
-            done
-        }
+        Command::Status { output } => runtime::block_on(status::run(&standby.flags, *output)),
         Command::Promote(args) => promote::run(&standby.flags, args),
     };
     done.map_err(|error| anyhow!(visible(format!("{error:#}").as_bytes())))

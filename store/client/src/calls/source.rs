@@ -2,10 +2,10 @@
 //! leases and users.
 
 use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kijabi_common::clock;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::auth_client::AuthClient;
-use kijabi_proto::etcdserverpb::kv_client::KvClient;
 use kijabi_proto::etcdserverpb::lease_client::LeaseClient;
 use kijabi_proto::standby::standby_client::StandbyClient;
 use kijabi_proto::{EtcdError, standby};
@@ -21,6 +21,7 @@ use crate::transport::Transport;
 pub const ALL: Bytes = Bytes::from_static(&[0]);
 /// The store's log shows this name once it has auth enabled.
 const NO_USER: &str = "kijabi-standby-asks-whether-auth-is-enabled";
+const QUESTIONS_IN_FLIGHT_MAX: usize = 32;
 
 impl Connection {
     /// Kijabi's own service.
@@ -52,13 +53,8 @@ impl Connection {
 
     /// This member's revision, if it lets a client without a token read.
     pub async fn open_revision(&self) -> Result<Option<i64>, Error> {
-        let request = pb::RangeRequest {
-            key: ALL,
-            serializable: true,
-            count_only: true,
-            ..Default::default()
-        };
-        match self.call(KvClient::new(self.transport.anonymous()).range(request)).await {
+        let anonymous = Self { transport: self.transport.anonymous(), ..self.clone() };
+        match anonymous.count(pb::RangeRequest { serializable: true, ..Default::default() }).await {
             Err(Error::Denied { .. }) => Ok(None),
             response => response.map(|it| Some(it.header.unwrap_or_default().revision)),
         }
@@ -111,12 +107,18 @@ impl Connection {
         Ok(listed.leases.into_iter().map(|lease| lease.id).collect())
     }
 
-    /// The granted TTL; `None` if the lease is gone. The remaining TTL cannot tell that: it is
-    /// negative also for a lease that etcd has yet to revoke.
-    pub async fn lease_ttl(&self, id: i64) -> Result<Option<i64>, Error> {
-        let request = pb::LeaseTimeToLiveRequest { id, keys: false };
-        let lease = self.call(self.leases().lease_time_to_live(request)).await?;
-        Ok(Some(lease.granted_ttl).filter(|ttl| *ttl > 0))
+    /// The leases of these ids that exist, with their granted TTLs. The remaining TTL cannot tell
+    /// that one is gone: it is negative also for a lease that etcd has yet to revoke.
+    pub async fn granted(&self, ids: Vec<i64>) -> Result<Vec<standby::Lease>, Error> {
+        let ask = |id| async move {
+            let request = pb::LeaseTimeToLiveRequest { id, keys: false };
+            let ttl = self.call(self.leases().lease_time_to_live(request)).await?.granted_ttl;
+            Ok::<_, Error>(standby::Lease { id, ttl })
+        };
+        let answers = stream::iter(ids).map(ask).buffer_unordered(QUESTIONS_IN_FLIGHT_MAX);
+        let mut leases: Vec<_> = answers.try_collect().await?;
+        leases.retain(|lease| lease.ttl > 0);
+        Ok(leases)
     }
 
     /// Whether auth is enabled, and its revision; `None` from etcd 3.4.

@@ -60,6 +60,11 @@ impl Events {
         self.is_open
     }
 
+    /// Whether a member at `revision` has more to send.
+    pub(super) fn lacks(&self, revision: i64) -> bool {
+        self.is_open || revision > self.last
+    }
+
     /// Returns the revision at which a new watch has to begin, and ignores its repetition. It is the
     /// last one, not the next: etcd before 3.6 drops the deletions of the compacted revision, so a
     /// watch that began there would miss them (etcd#18089).

@@ -8,8 +8,10 @@ mod watch;
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::time::Duration;
 
 use futures::FutureExt as _;
+use kijabi_common::clock::{self, Instant};
 use kijabi_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use prost::Message as _;
 use tonic::{Code, Status};
@@ -23,8 +25,10 @@ use crate::error::{Discontinuity, Error};
 
 /// What is read while a snapshot is copied. Beyond it, the member's own buffers must do.
 const EARLY_BYTES_MAX: usize = 64 << 20;
+/// How long a watch may be silent about revisions that the member is known to have.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-type Received = Result<Option<WatchResponse>, Status>;
+type Received = Result<WatchResponse, Error>;
 
 /// Every revision after a copy's last one, from one member.
 pub struct Follower {
@@ -35,6 +39,10 @@ pub struct Follower {
     events: Events,
     /// Dealt with once the whole revisions before it have been taken.
     interruption: Option<Interruption>,
+    /// When the watch last spoke, or the member was asked for its revision instead.
+    heard: Instant,
+    /// Whether the member then had revisions that the watch has not sent.
+    is_behind: bool,
 }
 
 /// A watch that was opened before a snapshot, so that no compaction can take what follows that.
@@ -59,6 +67,8 @@ impl Connection {
             has_fragments: false,
             events: Events::after(revision, first),
             interruption: None,
+            heard: clock::now(),
+            is_behind: false,
         }
     }
 
@@ -69,7 +79,7 @@ impl Connection {
     ) -> Result<(T, Early), E> {
         // From the present: a watcher that has to catch up can lose the race with a compaction.
         let mut early = Early::open(self, 0, false).await?;
-        let created = self.within(self.timeout, early.watch.message()).await?;
+        let created = self.in_time(self.timeout, early.watch.next()).await??;
         early.ahead.push_back(Ok(created));
         let copied = tokio::select! {
             copied = copy => copied?,
@@ -85,7 +95,7 @@ impl Early {
     async fn open(member: &Connection, start_revision: i64, fragment: bool) -> Result<Self, Error> {
         let all =
             WatchCreateRequest { range_end: ALL, start_revision, fragment, ..Default::default() };
-        Ok(Self { watch: member.watch(all).await?, ahead: VecDeque::new() })
+        Ok(Self { watch: member.watch_as_copy(all).await?, ahead: VecDeque::new() })
     }
 
     /// Follows from the end of the snapshot, which `member` took at `revision`.
@@ -96,9 +106,9 @@ impl Early {
     /// A member sets a watcher aside if it is not read, and a compaction then ends it.
     async fn read_ahead(&mut self) -> Infallible {
         let mut bytes = 0;
-        while bytes < EARLY_BYTES_MAX && matches!(self.ahead.back(), Some(Ok(Some(_)))) {
-            let received = self.watch.message().await;
-            if let Ok(Some(response)) = &received {
+        while bytes < EARLY_BYTES_MAX && matches!(self.ahead.back(), Some(Ok(_))) {
+            let received = self.watch.next().await;
+            if let Ok(response) = &received {
                 bytes += response.encoded_len() + size_of::<Received>();
             }
             self.ahead.push_back(received);
@@ -109,7 +119,7 @@ impl Early {
     async fn message(&mut self) -> Received {
         match self.ahead.pop_front() {
             Some(received) => received,
-            None => self.watch.message().await,
+            None => self.watch.next().await,
         }
     }
 }
@@ -161,8 +171,10 @@ impl Follower {
                 self.stream = None;
             }
             (None, Some(stream)) => {
-                let received = stream.message().await;
-                self.interruption = self.receive(received).err();
+                match tokio::time::timeout_at(self.heard + SILENCE_MAX, stream.message()).await {
+                    Ok(received) => self.interruption = self.receive(received).err(),
+                    Err(_) => self.check_silence().await?,
+                }
             }
             (None, None) => {
                 let revision = self.events.resume();
@@ -170,6 +182,17 @@ impl Follower {
                 self.stream = Some(opened);
             }
         }
+        Ok(())
+    }
+
+    /// Fails if the watch has kept back revisions since the last check.
+    async fn check_silence(&mut self) -> Result<(), Error> {
+        if self.is_behind {
+            return Err(Error::failed(&self.connection.url, "its watch is silent"));
+        }
+        self.heard = clock::now();
+        let revision = self.connection.status().await?.header.unwrap_or_default().revision;
+        self.is_behind = self.events.lacks(revision);
         Ok(())
     }
 
@@ -189,24 +212,22 @@ impl Follower {
     }
 
     fn receive(&mut self, received: Received) -> Result<(), Interruption> {
-        let url = &self.connection.url;
+        self.heard = clock::now();
+        self.is_behind = false;
         let error = match received {
-            Ok(Some(response)) if response.compact_revision > 0 => Error::Compacted,
-            Ok(Some(response)) if response.canceled => {
-                Error::of(url, &Status::unknown(response.cancel_reason))
+            Ok(response) if response.compact_revision > 0 => Error::Compacted,
+            Ok(response) if response.canceled => {
+                Error::of(&self.connection.url, &Status::unknown(response.cancel_reason))
             }
-            Ok(Some(response)) => {
-                return self.events.receive(response).map_err(Interruption::Suspect);
-            }
-            Ok(None) => Error::failed(url, "the watch has ended"),
-            Err(status)
-                if status.code() == Code::OutOfRange
+            Ok(response) => return self.events.receive(response).map_err(Interruption::Suspect),
+            Err(error)
+                if error.has_code(Code::OutOfRange)
                     && !self.has_fragments
                     && !self.events.is_open() =>
             {
                 return Err(Interruption::TooLarge);
             }
-            Err(status) => Error::of(url, &status),
+            Err(error) => error,
         };
         Err(Interruption::Failed(error))
     }

@@ -1,4 +1,4 @@
-//! Opens the watch streams of a copy.
+//! Opens watch streams.
 
 use futures::{StreamExt as _, stream};
 use kijabi_proto::WATCH_OF_STANDBY;
@@ -6,7 +6,8 @@ use kijabi_proto::etcdserverpb::watch_client::WatchClient;
 use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
 use kijabi_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use tokio::sync::oneshot;
-use tonic::{Request, Status, Streaming};
+use tonic::metadata::MetadataValue;
+use tonic::{Request, Streaming};
 
 use crate::calls::MESSAGE_BYTES_MAX;
 use crate::calls::source::ALL;
@@ -15,28 +16,47 @@ use crate::error::Error;
 
 /// A watch stream. Its requests end with it, or they would keep the member's watcher open.
 pub struct Watch {
+    url: String,
     responses: Streaming<WatchResponse>,
     _is_read: oneshot::Sender<()>,
 }
 
 impl Watch {
-    /// The next response; `None` once the stream has ended.
-    pub async fn message(&mut self) -> Result<Option<WatchResponse>, Status> {
-        self.responses.message().await
+    /// The next response. The end of the stream is a failure. It may be cancelled.
+    pub async fn next(&mut self) -> Result<WatchResponse, Error> {
+        let received = self.responses.message().await;
+        let response = received.map_err(|status| Error::of(&self.url, &status))?;
+        response.ok_or_else(|| Error::failed(&self.url, "the member has ended the watch"))
     }
 }
 
 impl Connection {
-    /// Opens a stream with one watcher of the key `\0`, or of a range from there.
+    /// Opens a stream with one watcher, which ends if the member loses its leader.
     pub async fn watch(&self, create: WatchCreateRequest) -> Result<Watch, Error> {
-        let create = RequestUnion::CreateRequest(WatchCreateRequest { key: ALL, ..create });
-        let requests = stream::iter([WatchRequest { request_union: Some(create) }]);
+        self.open_watch(create, "hasleader", usize::MAX).await
+    }
+
+    /// Opens a stream with one watcher of the key `\0`, or of a range from there. A fence does not
+    /// end it.
+    pub async fn watch_as_copy(&self, create: WatchCreateRequest) -> Result<Watch, Error> {
+        let create = WatchCreateRequest { key: ALL, ..create };
+        self.open_watch(create, WATCH_OF_STANDBY, MESSAGE_BYTES_MAX).await
+    }
+
+    async fn open_watch(
+        &self,
+        create: WatchCreateRequest,
+        header: &'static str,
+        bytes_max: usize,
+    ) -> Result<Watch, Error> {
+        let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let (is_read, dropped) = oneshot::channel();
-        let mut request = Request::new(requests.chain(stream::pending()).take_until(dropped));
-        request.metadata_mut().insert(WATCH_OF_STANDBY, 1.into());
-        let mut client =
-            WatchClient::new(self.channel()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        Ok(Watch { responses: self.call(client.watch(request)).await?, _is_read: is_read })
+        let requests = stream::iter([create]).chain(stream::pending()).take_until(dropped);
+        let mut request = Request::new(requests);
+        request.metadata_mut().insert(header, MetadataValue::from_static("true"));
+        let mut client = WatchClient::new(self.channel()).max_decoding_message_size(bytes_max);
+        let responses = self.call(client.watch(request)).await?;
+        Ok(Watch { url: self.url.clone(), responses, _is_read: is_read })
     }
 
     /// The compacted revision, if it is above `known`.
@@ -53,15 +73,12 @@ impl Connection {
     /// The compacted revision, which is known to be above `revision`.
     async fn compaction_after(&self, revision: i64) -> Result<i64, Error> {
         let create = WatchCreateRequest { start_revision: revision, ..Default::default() };
-        let mut responses = self.watch(create).await?;
-        let cancelled = async {
-            while let Some(response) = responses.message().await? {
-                if response.compact_revision > 0 {
-                    return Ok(response.compact_revision);
-                }
+        let mut watch = self.watch_as_copy(create).await?;
+        loop {
+            let response = self.in_time(self.timeout, watch.next()).await??;
+            if response.compact_revision > 0 {
+                return Ok(response.compact_revision);
             }
-            Err(Status::unavailable("the watch has ended"))
-        };
-        self.within(self.timeout, cancelled).await
+        }
     }
 }

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kijabi_machine::standby::UNKNOWN_TTL_SECONDS;
 use kijabi_proto::standby::command::Change;
 use kijabi_proto::standby::{Lease, Leases};
@@ -12,7 +11,6 @@ use kijabi_store_client::Connection;
 use crate::error::Error;
 use crate::leader::Leader;
 
-const QUESTIONS_IN_FLIGHT_MAX: usize = 32;
 const ENTRY_LEASES_MAX: usize = 4_096;
 
 /// The leases whose TTL is asked for.
@@ -32,28 +30,20 @@ fn own(leader: &Leader) -> BTreeMap<i64, i64> {
 
 pub(crate) async fn copy(leader: &Leader, link: &Connection, scope: Scope) -> Result<(), Error> {
     let mut own = own(leader);
-    let listed = match scope {
+    let listed: Vec<i64> = match scope {
         Scope::Unknown => {
             own.retain(|_, ttl| *ttl == UNKNOWN_TTL_SECONDS);
             own.keys().copied().collect()
         }
         Scope::New | Scope::All => link.lease_ids().await?,
     };
-    let known =
-        |id| own.get(&id).copied().filter(|ttl| scope != Scope::All && *ttl != UNKNOWN_TTL_SECONDS);
-    let ask = |id| {
-        let known = known(id);
-        async move {
-            let ttl = if known.is_some() { known } else { link.lease_ttl(id).await? };
-            Ok::<_, Error>(ttl.map(|ttl| Lease { id, ttl }))
-        }
+    let is_known = |id: &i64| {
+        scope != Scope::All && own.get(id).is_some_and(|ttl| *ttl != UNKNOWN_TTL_SECONDS)
     };
-    let theirs: Vec<_> = stream::iter(listed)
-        .map(ask)
-        .buffer_unordered(QUESTIONS_IN_FLIGHT_MAX)
-        .try_collect()
-        .await?;
-    propose_difference(leader, own, theirs.into_iter().flatten().collect()).await
+    let (known, asked): (Vec<i64>, Vec<i64>) = listed.into_iter().partition(is_known);
+    let mut theirs = link.granted(asked).await?;
+    theirs.extend(known.into_iter().map(|id| Lease { id, ttl: own[&id] }));
+    propose_difference(leader, own, theirs).await
 }
 
 /// Makes the copy's leases those of a source that has told them all.

@@ -1,7 +1,6 @@
 //! Proposes the source's revisions as they arrive.
 
 use std::convert::Infallible;
-use std::time::Duration;
 
 use kijabi_machine::Machine;
 use kijabi_proto::mvccpb::event::EventType;
@@ -15,9 +14,6 @@ use super::{Checked, history};
 use crate::check;
 use crate::error::Error;
 use crate::leader::{Leader, Task};
-
-/// How long a watch may be silent about revisions that the source is known to have.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Copies until the source has compacted what comes next. `seeded` continues a new seed.
 pub(super) async fn copy(
@@ -53,28 +49,10 @@ async fn resume(
     let is_comparable = matches!(first, FirstEvent::Known(_));
     let mut follower = link.follow(revision, first);
     if is_comparable {
-        unless_silent(leader, follower.confirm()).await?;
+        follower.confirm().await?;
         let _ = checked.set(());
     }
     Ok(follower)
-}
-
-/// Awaits the watch, unless it keeps back revisions that the source is known to have.
-async fn unless_silent<T>(
-    leader: &Leader,
-    watch: impl Future<Output = Result<T, source::Error>>,
-) -> Result<T, Error> {
-    let mut watch = std::pin::pin!(watch);
-    loop {
-        let is_behind = leader.source_revision() > leader.revision();
-        match tokio::time::timeout(SILENCE_MAX, &mut watch).await {
-            Ok(result) => return Ok(result?),
-            Err(_) if is_behind => {
-                return Err(Error::Transient("the source's watch is silent".into()));
-            }
-            Err(_) => {}
-        }
-    }
 }
 
 async fn propose_all(
@@ -87,7 +65,7 @@ async fn propose_all(
     let mut bytes = 0;
     let mut gate = Gate::default();
     loop {
-        let Batch { events, is_whole } = unless_silent(leader, follower.next()).await?;
+        let Batch { events, is_whole } = follower.next().await?;
         let _ = checked.set(());
         let last = events.last().map(revision_of).expect("a batch has events");
         gate.pass(leader, link, last).await?;

@@ -91,8 +91,8 @@ fn members(promotion: &Promotion) -> impl Iterator<Item = &String> {
 /// refusal of its watcher.
 async fn hold_stream(source: &Client, url: &str) -> Result<(), source::Error> {
     let link = source.dial(url).await?;
-    let mut responses = link.watch(WatchCreateRequest::default()).await?;
-    while let Ok(Some(_)) = responses.message().await {}
+    let mut responses = link.watch_as_copy(WatchCreateRequest::default()).await?;
+    while responses.next().await.is_ok() {}
     Ok(())
 }
 

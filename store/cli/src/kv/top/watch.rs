@@ -1,15 +1,11 @@
 //! Counts the writes that a watch shows, for a store without counters.
 
-use anyhow::{bail, ensure};
-use futures::{StreamExt as _, stream};
+use anyhow::ensure;
 use kijabi_common::clock;
-use kijabi_proto::etcdserverpb::watch_client::WatchClient;
-use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
-use kijabi_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use kijabi_proto::etcdserverpb::WatchCreateRequest;
 use kijabi_proto::usage::Counts;
 use kijabi_server::usage::{Busiest, Sum as _};
-use kijabi_store_client::{Connection, Error};
-use tonic::{Request, Streaming};
+use kijabi_store_client::{Connection, Watch};
 
 use super::Sample;
 use crate::kv::flags::{Kv, Top};
@@ -19,7 +15,7 @@ const NOTE: &str = "This store has no counters, so this is only what a watch can
     deleted, and their bytes. Clients, reads, refusals and watches are not shown.";
 
 #[derive(Default)]
-pub(super) struct Writes(Option<(Connection, Streaming<WatchResponse>)>);
+pub(super) struct Writes(Option<(Connection, Watch)>);
 
 impl Writes {
     pub(super) async fn sample(&mut self, kv: &Kv, flags: &Top) -> anyhow::Result<Sample> {
@@ -32,11 +28,9 @@ impl Writes {
         let mut sample = Sample { notes: vec![NOTE.to_owned()], ..Sample::default() };
         while started.elapsed() < flags.interval
             && let Ok(response) =
-                tokio::time::timeout_at(started + flags.interval, responses.message()).await
+                tokio::time::timeout_at(started + flags.interval, responses.next()).await
         {
-            let Some(response) = response.map_err(|status| Error::of(&member.url, &status))? else {
-                bail!("the member has ended the watch")
-            };
+            let response = response?;
             ensure!(!response.canceled, "the watch was canceled: {}", response.cancel_reason);
             for pair in response.events.iter().filter_map(|it| it.kv.as_ref()) {
                 let received_bytes = (pair.key.len() + pair.value.len()) as u64;
@@ -56,18 +50,12 @@ impl Writes {
     }
 }
 
-async fn open(kv: &Kv, flags: &Top) -> anyhow::Result<(Connection, Streaming<WatchResponse>)> {
+async fn open(kv: &Kv, flags: &Top) -> anyhow::Result<(Connection, Watch)> {
     let member = kv.member().await?;
     // etcd has no call of ours that would ask for the role root.
     member.check_rights().await?;
     let (key, range_end) = flags.groups.range();
-    let create =
-        RequestUnion::CreateRequest(WatchCreateRequest { key, range_end, ..Default::default() });
-    let mut request = Request::new(
-        stream::iter([WatchRequest { request_union: Some(create) }]).chain(stream::pending()),
-    );
-    request.metadata_mut().insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
-    let mut client = WatchClient::new(member.channel()).max_decoding_message_size(usize::MAX);
-    let responses = member.call(client.watch(request)).await?;
+    let responses =
+        member.watch(WatchCreateRequest { key, range_end, ..Default::default() }).await?;
     Ok((member, responses))
 }
