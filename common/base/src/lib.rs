@@ -18,3 +18,4 @@ pub mod spelling;
 pub mod supervisor;
 #[cfg(feature = "runtime")]
 pub mod tasks;
+pub mod terminal;

@@ -1,35 +1,3 @@
-//! `kijabi backup`: snapshots of a store, and backups of a whole cluster.
+//! Backups of a whole cluster.
 
 pub(crate) mod cluster;
-
-use kijabi_store::backup::print::print;
-use kijabi_store::backup::{self as store, bump_by_clock};
-
-use crate::cli::backup::Backup;
-use crate::process::component;
-
-/// Runs `kijabi backup`.
-pub(crate) fn backup(command: Backup) -> anyhow::Result<()> {
-    match command {
-        Backup::Save(args) => store::save(&args),
-        Backup::Status(args) if cluster::is_backup(&args.file) => {
-            let backup = cluster::verify(&args.file)?.description;
-            let json = serde_json::to_value(&backup)?;
-            let row = vec![backup.time, backup.node_name, backup.kijabi];
-            print(&["TIME", "NODE", "VERSION"], &[row], &json, args.output.write_out)
-        }
-        Backup::Status(args) => store::status(&args),
-        Backup::Restore(args) if cluster::is_backup(&args.file) => anyhow::bail!(
-            "{} is a cluster backup: use `kijabi recover --from-backup` or `kijabi init --from-backup`",
-            args.file.display()
-        ),
-        Backup::Restore(args) => store::restore(&args),
-        Backup::Archive(args) => store::run_archiver(args),
-        Backup::Deletions(args) => store::archive::deletions(&args),
-        Backup::Drop(args) => store::archive::drop_timeline(&args),
-        Backup::Hash(args) => store::hash(args),
-        Backup::Cluster(args) => component::run(|stop| cluster::backup(args, stop)),
-        Backup::Drill(_) => unreachable!("it runs roles, so `commands` starts it"),
-        Backup::Unschedule(args) => component::run(|_| cluster::shared::unschedule(&args.data_dir)),
-    }
-}

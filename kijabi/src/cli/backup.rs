@@ -3,9 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use kijabi_store::backup::flags::{
-    Archive, Deletions, DropTimeline, Hash, Moment, Restore, Save, Status,
-};
+use kijabi_archive::Moment;
+use kijabi_store::backup::flags::{Archive, Deletions, DropTimeline, Hash, Restore, Save, Status};
 pub(crate) use kijabi_store::backup::flags::{Export, Import};
 
 use super::machine;

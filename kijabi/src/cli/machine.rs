@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use kijabi_archive::Moment;
 use kijabi_bucket::Location;
 use kijabi_common::ip::Dual;
-use kijabi_store::backup::flags::{self as backup_flags, Moment};
 
 use super::DataDir;
 use crate::machine::ingress::IngressPorts;
@@ -112,7 +112,7 @@ pub(crate) struct Machine {
     pub(crate) archive_dir: Option<Location>,
     /// For how long a moment stays in the archive. [default: as the archive has it, and 72h for a new one]
     #[arg(long, value_name = "DURATION", requires = "archive_dir",
-        value_parser = |text: &str| backup_flags::keep(text).map(|_| text.to_owned()))]
+        value_parser = |text: &str| kijabi_archive::keep(text).map(|_| text.to_owned()))]
     pub(crate) archive_keep: Option<String>,
     /// Do not let `kijabi upgrade` replace this machine's program.
     #[arg(long)]

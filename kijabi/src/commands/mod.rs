@@ -2,6 +2,7 @@
 
 mod agent;
 mod apiserver;
+mod backup;
 mod data_dir;
 mod manual;
 pub(crate) mod store;
@@ -14,13 +15,12 @@ use base64::engine::general_purpose::STANDARD;
 use kijabi_client::election::Pace;
 use kijabi_common::metrics::Component;
 
-use crate::cli::backup::Backup;
 use crate::cli::{Cli, Command};
 use crate::machine::layout;
 use crate::process::{component, logging};
 use crate::run::assembly::Assembly;
 use crate::run::{down, serving, up};
-use crate::{backup, cli, container_image, demo, operate, process, program, setup, testing, tour};
+use crate::{cli, container_image, demo, operate, process, program, setup, testing, tour};
 
 pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
     data_dir::check(&cli.command)?;
@@ -93,8 +93,7 @@ fn run_with_log(command: Command) -> anyhow::Result<()> {
         Command::ControllerManager(args) => component::run(|shutdown| controllers(args, shutdown)),
         Command::Ingress(args) => component::run(|shutdown| ingress(args, shutdown)),
         Command::Agent(args) => component::run(|shutdown| agent::agent(*args, shutdown)),
-        Command::Backup(Backup::Drill(args)) => component::run(|stop| operate::drill(args, stop)),
-        Command::Backup(args) => backup::backup(args),
+        Command::Backup(args) => backup::run(args),
         Command::Import(args) => kijabi_store::backup::import(&args),
         Command::Export(args) => kijabi_store::backup::export(args),
         Command::Image(args) => component::run(|_| crate::image::run(args)),

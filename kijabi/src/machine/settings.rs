@@ -157,7 +157,7 @@ pub(crate) struct Archive {
 
 impl Archive {
     pub(crate) fn window(&self) -> anyhow::Result<Option<std::time::Duration>> {
-        let window = self.keep.as_deref().map(kijabi_store::backup::flags::keep);
+        let window = self.keep.as_deref().map(kijabi_archive::keep);
         window.transpose().map_err(|why| anyhow!("--archive-keep: {why}"))
     }
 }

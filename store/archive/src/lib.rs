@@ -4,6 +4,7 @@
 //! `write` is the archiver, and `read` verifies, searches and restores. The crate is public only
 //! for the workspace's commands, and is no stable interface.
 
+mod flags;
 mod format;
 mod index;
 mod kept;
@@ -11,11 +12,11 @@ mod read;
 mod snapshot;
 mod write;
 
+pub use self::flags::{MAX_LAG, Moment, keep};
 pub use self::format::time;
 pub use self::index::is_own;
 pub use self::read::advice::Advice;
 pub use self::read::deletions::{Deletion, Deletions, deletions};
-pub use self::read::moment::Target;
-pub use self::read::restore::{Request, Restored, restore};
-pub use self::read::verify::{Moment, Report, Span, verify};
+pub use self::read::restore::{Restored, restore};
+pub use self::read::verify::{Point, Report, Span, verify};
 pub use self::write::{Archiver, Attach, Metrics, Options, drop_timeline, probe};

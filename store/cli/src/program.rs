@@ -7,11 +7,12 @@ use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use kijabi_common::terminal::say;
 use kijabi_store_client::StoreFlags;
 
 use crate::backup::{self, flags};
 use crate::host::Host;
-use crate::{kv, log_filter, output, runtime, standby, store};
+use crate::{kv, log_filter, runtime, standby, store};
 
 const NAME: &str = "kijabi-store";
 const HOST: Host = Host { name: NAME, check_data_dir, machine_member };
@@ -121,7 +122,7 @@ fn run(cli: Cli, version: &str) -> anyhow::Result<()> {
         Command::Export(args) => backup::export(args),
         Command::Bench(args) => runtime::run(|_| args.run()),
         Command::Version => {
-            output::say(format_args!("{NAME} {version}"));
+            say(format_args!("{NAME} {version}"));
             Ok(())
         }
     }

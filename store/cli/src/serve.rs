@@ -7,12 +7,13 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use kijabi_common::tasks::Shutdown;
+use kijabi_common::terminal::say;
 use kijabi_server::StartError;
 use kijabi_server::config::{self, Config, Options, Parsed};
 use kijabi_server::logging::LogError;
 
 use crate::host::Host;
-use crate::output::{print, say};
+use crate::output::print;
 use crate::{proxy, runtime};
 
 /// Parses `arguments` and runs the store. `program` is the command name for messages.

@@ -66,6 +66,18 @@ const RULES: &[(&[&str], &[&str], &str)] = &[
         &["store/client/", "store/proxy/", "controlplane/apiserver/src/backend/storage/"],
         "kijabi_store_client",
     ),
+    (
+        &["kijabi_store::"],
+        // These mount the store's commands, and run in their runtime.
+        &[
+            "store/cli/",
+            "kijabi/src/cli/",
+            "kijabi/src/commands/",
+            "kijabi/src/process/",
+            "kijabi/src/lib.rs",
+        ],
+        "a crate below the store's commands",
+    ),
     (&["Some(\"Succeeded\" | \"Failed\")"], &["controlplane/client/"], "kijabi_client::pods"),
     (
         &["=> status.code,", "status.reason == reason"],

@@ -11,7 +11,6 @@ use futures::FutureExt as _;
 use kijabi_archive::{Archiver, Metrics, Options};
 use kijabi_bucket::Folder;
 use kijabi_common::tasks::Shutdown;
-use kijabi_store::backup::flags::ARCHIVE_MAX_LAG;
 use parking_lot::Mutex;
 
 use super::destination::{Absent, Destination, LOOK_TIMEOUT};
@@ -38,7 +37,7 @@ pub(crate) async fn run(
     let options = Options {
         source,
         keep: settings.window()?,
-        max_lag: ARCHIVE_MAX_LAG,
+        max_lag: kijabi_archive::MAX_LAG,
         work_dir: data.clone(),
         attach: Some(super::moment::attachments(data.clone())),
     };

@@ -31,10 +31,10 @@ use anyhow::Context as _;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
+use kijabi_archive::Moment;
 use kijabi_bucket::{Bucket, Location, Variables, variables};
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_server::backup::{FileStatus, HashCheck, Import, NewMember, Restored, Source};
-use kijabi_store::backup::flags::Moment;
 use kube::api::{DeleteParams, ListParams};
 use kube::{Api, Client};
 
@@ -380,7 +380,11 @@ fn make_member(
         initial_advertise_peer_urls: peer_url.to_owned(),
         data_dir: staging.join(layout::STORE_DIR),
         wal_dir: None,
-        bump_revision: if raise { super::bump_by_clock(source.path())? } else { 0 },
+        bump_revision: if raise {
+            kijabi_server::backup::bump::of_cluster(source.revision()?)
+        } else {
+            0
+        },
         mark_compacted: raise,
     };
     Ok(member.make(source)?)

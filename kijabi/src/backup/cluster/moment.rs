@@ -9,10 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, ensure};
 use k8s_openapi::ByteString;
-use kijabi_archive::Attach;
+use kijabi_archive::{Attach, Moment};
 use kijabi_bucket::{Folder, Location, variables};
 use kijabi_common::tasks;
-use kijabi_store::backup::flags::Moment;
 use serde::{Deserialize, Serialize};
 
 use super::archive::{self, Contents, Description};
@@ -88,8 +87,8 @@ pub(super) async fn write(
     let snapshot = super::Fetched { path: data.join(SNAPSHOT), is_copy: true };
     kijabi_pki::write_private(&snapshot, b"")?;
     let file = std::fs::File::options().read(true).write(true).open(&*snapshot)?;
-    let restored = kijabi_archive::restore(from, moment.request(false), data, file).await?;
-    for line in kijabi_store::backup::archive::describe(&restored) {
+    let restored = kijabi_archive::restore(from, moment, false, data, file).await?;
+    for line in restored.describe() {
         say(format_args!("[restore] {line}"));
     }
     let all = restored.attachments.iter().map(|it| serde_json::from_slice(it));

@@ -15,7 +15,7 @@ pub(super) const INEXACT_MS_MAX: u64 = 5_000;
 
 /// A moment to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
+pub(crate) enum Target {
     /// The end of the archive.
     Last,
     /// The keys as this revision left them.

@@ -13,21 +13,11 @@ use kijabi_common::tasks;
 
 use super::database::Plan;
 use super::moment::{Progress, Target};
+use crate::flags::Moment;
 use crate::format::{AUTH_BY_NAMES, Fault, Segment, Snapshot, time};
 use crate::index::Index;
 use crate::kept::{Chain, Kept};
 use crate::snapshot::{self, work_file};
-
-/// What to restore.
-#[derive(Clone, Copy, Debug)]
-pub struct Request {
-    /// The moment.
-    pub target: Target,
-    /// Needed if several timelines have that moment. Each has a last one, unless it was dropped.
-    pub timeline: Option<u64>,
-    /// Whether it gets the old revisions that the source still had. Otherwise it is compacted.
-    pub keeps_history: bool,
-}
 
 /// The moment that was restored.
 #[derive(Debug)]
@@ -46,6 +36,23 @@ pub struct Restored {
     pub attachments: Vec<Bytes>,
 }
 
+impl Restored {
+    /// Which moment it is, and how exactly that is known, in lines for the operator.
+    pub fn describe(&self) -> Vec<String> {
+        let Self { timeline, revision, since_ms, until_ms, warnings, .. } = self;
+        let until = time(*until_ms);
+        let exactness = match since_ms.map(time) {
+            Some(since) if since == until => format!("exactly the store at {until}"),
+            Some(since) => {
+                format!("every write acknowledged before {since}, and none begun after {until}")
+            }
+            None => format!("no write begun after {until}"),
+        };
+        let moment = format!("revision {revision} of timeline {timeline}: {exactness}");
+        [moment].into_iter().chain(warnings.iter().map(|it| format!("WARNING: {it}"))).collect()
+    }
+}
+
 /// The segments from a snapshot up to a moment.
 struct Fetched {
     progress: Progress,
@@ -60,20 +67,23 @@ struct Fetched {
 }
 
 /// Writes the snapshot of a moment into the empty file `to`, without a sync. `work_dir` needs room
-/// for a snapshot and the segments after it.
+/// for a snapshot and the segments after it. With `keeps_history` it gets the old revisions that the
+/// source still had, and otherwise it is compacted.
 pub async fn restore(
     folder: &Folder,
-    request: Request,
+    moment: Moment,
+    keeps_history: bool,
     work_dir: &Path,
     to: File,
 ) -> anyhow::Result<Restored> {
     let index = Index::list(folder).await?;
     let chains = Kept::read(&index, folder).await?.chains(&index, folder).await?;
-    let chain = request.target.chain(&chains, request.timeline)?;
+    let target = moment.target();
+    let chain = target.chain(&chains, moment.timeline)?;
     let timeline = chain.timeline();
     let mut warnings = Vec::new();
-    for base in chain.snapshots.iter().rev().filter(|it| request.target.is_after(it)) {
-        let fetched = fetch(folder, &index, chain, base, request.target, work_dir).await?;
+    for base in chain.snapshots.iter().rev().filter(|it| target.is_after(it)) {
+        let fetched = fetch(folder, &index, chain, base, target, work_dir).await?;
         let (revision, since_ms, until_ms) = fetched.progress.resolve()?;
         let file = work_file(work_dir)?;
         if let Err(fault) = snapshot::unpack(folder, base, work_dir, file.try_clone()?).await? {
@@ -91,13 +101,13 @@ pub async fn restore(
         }
         let Fetched { spool, lengths, compacted, attachments, skipped, .. } = fetched;
         warnings.extend(skipped.iter().map(|it| format!("{it}; a snapshot has its revisions")));
-        let compacted = if request.keeps_history { compacted.min(revision) } else { revision };
+        let compacted = if keeps_history { compacted.min(revision) } else { revision };
         let plan = Plan { base: file, after: base.revision, spool, lengths, revision, compacted };
         warnings.extend(tasks::blocking(move || plan.write(to)).await??);
         let since_ms = Some(since_ms).filter(|it| *it > 0);
         return Ok(Restored { timeline, revision, since_ms, until_ms, warnings, attachments });
     }
-    bail!("{} has no snapshot that is whole: {}", request.target, warnings.join("; "))
+    bail!("{} has no snapshot that is whole: {}", target, warnings.join("; "))
 }
 
 async fn fetch(

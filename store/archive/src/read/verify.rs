@@ -39,14 +39,14 @@ pub struct Span {
     /// It is one more after each restore of the source.
     pub timeline: u64,
     /// Its first moment.
-    pub from: Moment,
+    pub from: Point,
     /// Its last moment.
-    pub to: Moment,
+    pub to: Point,
 }
 
 /// A revision, and a time that resolves to it or to one just before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct Moment {
+pub struct Point {
     /// The source's revision.
     pub revision: i64,
     /// In milliseconds since 1970.
@@ -158,7 +158,7 @@ impl Walk<'_> {
     }
 
     fn begin(&mut self, base: &Snapshot) {
-        let from = Moment { revision: base.revision, time_ms: base.time_ms };
+        let from = Point { revision: base.revision, time_ms: base.time_ms };
         self.report.spans.pop_if(|it| it.from == from);
         self.report.spans.push(Span { timeline: base.timeline, from, to: from });
         let mark =
@@ -168,7 +168,7 @@ impl Walk<'_> {
 
     fn gap(&mut self, reason: &str) {
         if let Some(last) = self.report.spans.last().filter(|_| !reason.is_empty()) {
-            let Moment { revision, time_ms } = last.to;
+            let Point { revision, time_ms } = last.to;
             self.report.gaps.push(format!(
                 "after revision {revision} of timeline {}, at {}: {reason}",
                 last.timeline,
@@ -215,6 +215,6 @@ impl Walk<'_> {
             *last = *mark;
         }
         span.to =
-            Moment { revision: span.to.revision.max(header.revision), time_ms: last.answered_ms };
+            Point { revision: span.to.revision.max(header.revision), time_ms: last.answered_ms };
     }
 }

@@ -6,16 +6,16 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kijabi_archive::{Advice, Deletion, Restored, Span, time};
+use kijabi_archive::{Advice, Deletion, Span, time};
 use kijabi_bucket::{Folder, Location, SCHEME};
 use kijabi_common::size::size;
-use kijabi_server::backup::{HashCheck, SnapshotFile};
+use kijabi_common::terminal::say;
+use kijabi_server::backup::{HashCheck, SnapshotFile, bump};
 use serde_json::{Value, json};
 
 use super::flags::{self, Format};
 use super::print;
 use crate::kv::cell;
-use crate::output::say;
 use crate::runtime;
 
 /// For what comes from a bucket. `/tmp` may be in memory.
@@ -158,21 +158,6 @@ pub fn drop_timeline(args: &flags::DropTimeline) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Which moment it is, and how exactly that is known, in lines for the operator.
-pub fn describe(restored: &Restored) -> Vec<String> {
-    let Restored { timeline, revision, since_ms, until_ms, warnings, .. } = restored;
-    let until = time(*until_ms);
-    let exactness = match since_ms.map(time) {
-        Some(since) if since == until => format!("exactly the store at {until}"),
-        Some(since) => {
-            format!("every write acknowledged before {since}, and none begun after {until}")
-        }
-        None => format!("no write begun after {until}"),
-    };
-    let moment = format!("revision {revision} of timeline {timeline}: {exactness}");
-    [moment].into_iter().chain(warnings.iter().map(|it| format!("WARNING: {it}"))).collect()
-}
-
 /// `make_member` restores a snapshot file.
 pub(super) fn restore(
     location: &Location,
@@ -184,14 +169,15 @@ pub(super) fn restore(
         "--skip-hash-check is not for an archive: no damage is skipped there"
     );
     let member =
-        args.target.member(args.bump_revision.unwrap_or(flags::BUMP), args.mark_compacted)?;
+        args.target.member(args.bump_revision.unwrap_or(bump::FIXED), args.mark_compacted)?;
     let result = std::path::absolute(args.snapshot.as_ref().unwrap_or(&member.data_dir))?;
     let near = result.ancestors().find(|it| it.is_dir()).context("no directory")?;
     let write = |file: &std::fs::File, keeps_history| {
-        let (request, file) = (args.moment.request(keeps_history), file.try_clone()?);
-        let restored =
-            with(location, async |it| kijabi_archive::restore(it, request, near, file).await)?;
-        eprintln!("{}", describe(&restored).join("\n"));
+        let file = file.try_clone()?;
+        let restored = with(location, async |it| {
+            kijabi_archive::restore(it, args.moment, keeps_history, near, file).await
+        })?;
+        eprintln!("{}", restored.describe().join("\n"));
         anyhow::Ok(())
     };
     let cannot_write = || format!("cannot write in {}", near.display());

@@ -6,17 +6,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use kijabi_archive::{Moment, keep};
 use kijabi_bucket::Location;
 use kijabi_server::backup::{HashCheck, NewMember};
 use kijabi_store_client::StoreFlags;
 
 use crate::kv::Keys;
-
-/// The revision bump when it cannot be derived from the clock.
-pub(crate) const BUMP: u64 = 1_000_000_000;
-
-/// The default of an archiver's `--max-lag`.
-pub const ARCHIVE_MAX_LAG: Duration = Duration::from_secs(10);
 
 /// How results are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -112,22 +107,6 @@ pub struct Restore {
     pub output: Output,
 }
 
-/// A moment of an archive.
-#[derive(Args, Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Moment {
-    /// The time to restore from an archive, such as 2027-01-04T14:30:00Z; without a zone, this
-    /// machine's. [default: the archive's last moment]
-    #[arg(long, value_name = "TIME", value_parser = time)]
-    to: Option<u64>,
-    /// The revision to restore from an archive.
-    #[arg(long, value_name = "N", conflicts_with = "to", value_parser = clap::value_parser!(i64).range(1..))]
-    to_revision: Option<i64>,
-    /// The archive's timeline, if several have that moment, as each has a last one; a restored or
-    /// emptied source begins one.
-    #[arg(long, value_name = "N")]
-    timeline: Option<u64>,
-}
-
 #[derive(Args, Debug)]
 #[command(mut_arg("dial_timeout", |it| it.default_value("3s")))]
 #[command(mut_arg("command_timeout", |it| it.default_value("5s")))]
@@ -219,46 +198,10 @@ pub struct Export {
     pub output: Output,
 }
 
-/// Parses the window of an archive.
-pub fn keep(text: &str) -> Result<Duration, String> {
-    // A bare number would be seconds, and a user may mean files or days.
-    let keep = kijabi_duration::parse(text).ok().filter(|it| it.as_secs() > 0);
-    keep.ok_or_else(|| "give a time such as 30m or 168h".to_owned())
-}
-
 fn max_lag(text: &str) -> Result<Duration, String> {
     let lag = Some(kijabi_store_client::duration(text)?);
     lag.filter(|it| (200..=3_600_000).contains(&it.as_millis()))
         .ok_or_else(|| "give 200ms to 1h".to_owned())
-}
-
-/// Milliseconds since 1970.
-fn time(text: &str) -> Result<u64, String> {
-    let local = || {
-        // jiff would take a date for its midnight.
-        let civil = text.parse::<jiff::civil::DateTime>().ok().filter(|_| text.contains(':'))?;
-        Some(jiff::tz::TimeZone::system().to_ambiguous_timestamp(civil).unambiguous())
-    };
-    let time = text.parse::<jiff::Timestamp>().ok().map(Ok).or_else(local);
-    let time = time.ok_or("give a time such as 2027-01-04T14:30:00Z or '2027-01-04 14:30:00'")?;
-    let time =
-        time.map_err(|_| "the clocks were changed at that time: add an offset, such as +01:00")?;
-    time.as_millisecond().try_into().map_err(|_| "it is before 1970".to_owned())
-}
-
-impl Moment {
-    /// Fails if a flag names a moment, which `source` cannot have.
-    pub fn refuse(self, source: impl std::fmt::Display) -> anyhow::Result<()> {
-        let flags = "--to, --to-revision and --timeline";
-        anyhow::ensure!(self == Self::default(), "{flags} need an archive, and {source} is none");
-        Ok(())
-    }
-
-    pub fn request(self, keeps_history: bool) -> kijabi_archive::Request {
-        use kijabi_archive::Target::{Last, Revision, Time};
-        let target = self.to.map(Time).or(self.to_revision.map(Revision)).unwrap_or(Last);
-        kijabi_archive::Request { target, timeline: self.timeline, keeps_history }
-    }
 }
 
 impl Target {

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kijabi_server::backup::{HashCheck, Import, Restored, SnapshotFile};
+use kijabi_server::backup::{HashCheck, Import, Restored, SnapshotFile, bump};
 use kijabi_store_client::{Client, StoreFlags};
 
 pub use self::archiver::run as run_archiver;
@@ -72,7 +72,7 @@ pub fn restore(args: &flags::Restore) -> anyhow::Result<()> {
 }
 
 fn restore_file(args: &flags::Restore, file: &Path) -> anyhow::Result<()> {
-    let bump = args.bump_revision.unwrap_or(flags::BUMP);
+    let bump = args.bump_revision.unwrap_or(bump::FIXED);
     let mut member = args.target.member(bump, args.mark_compacted)?;
     let import = Import { path: file.to_owned(), wal_dir: None, check: args.target.check() };
     // The restore checks the hash. Until then, a wrong one explains any other failure.
@@ -82,35 +82,9 @@ fn restore_file(args: &flags::Restore, file: &Path) -> anyhow::Result<()> {
     // All members must reach the same revision, whenever each is restored.
     if args.bump_revision.is_none() && !member.initial_cluster.contains(',') {
         member.bump_revision =
-            store_bump(revision_of(file).map_err(explain)?, kijabi_common::clock::wall_ms());
+            bump::of_store(source.revision().map_err(|error| explain(error.into()))?);
     }
     restored(&member.make_checked(&source, import.check)?, &member.data_dir, args.output.write_out)
-}
-
-/// How much to raise the revision of a snapshot so that it becomes the time in microseconds. No store
-/// writes that fast, so this is above all that earlier restores have reached, of whichever snapshot.
-pub fn bump_by_clock(snapshot: &Path) -> anyhow::Result<u64> {
-    Ok(bump_to(revision_of(snapshot)?, kijabi_common::clock::wall_ms().saturating_mul(1_000)))
-}
-
-/// The bump for a standalone store uses a slower clock: Lua clients such as APISIX round numbers to
-/// 14 digits. A revision that is already longer keeps using microseconds.
-pub(crate) fn store_bump(revision: u64, now_ms: u64) -> u64 {
-    /// The start of 2025. From then on, 14 digits last until 2056.
-    const EPOCH_MS: u64 = 1_735_689_600_000;
-    const REVISIONS_PER_MS: u64 = 100;
-    if revision >= 10_u64.pow(14) {
-        return bump_to(revision, now_ms.saturating_mul(1_000));
-    }
-    bump_to(revision, now_ms.saturating_sub(EPOCH_MS).saturating_mul(REVISIONS_PER_MS))
-}
-
-fn bump_to(revision: u64, target: u64) -> u64 {
-    target.checked_sub(revision).filter(|bump| *bump > 0).unwrap_or(flags::BUMP)
-}
-
-fn revision_of(snapshot: &Path) -> anyhow::Result<u64> {
-    Ok(SnapshotFile::open(snapshot, HashCheck::Skipped)?.revision()?.unsigned_abs())
 }
 
 /// Runs `kijabi import`.

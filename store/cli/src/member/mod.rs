@@ -10,11 +10,12 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use kijabi_common::terminal::say;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_store_client::{Client, Connection, StoreFlags, initial_cluster};
 
 use crate::host::Host;
-use crate::output::{plain, say};
+use crate::output::plain;
 use crate::runtime;
 
 /// List, add, remove, promote, update or replace the members of a store.

@@ -8,13 +8,13 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use kijabi_common::clock;
+use kijabi_common::terminal::say;
 use kijabi_proto::{EtcdError, etcdserverpb as pb};
 use kijabi_server::config::{self, Config, Parsed};
 use kijabi_store_client::{Client, Error, initial_cluster};
 use tonic::Code;
 
 use crate::host::Host;
-use crate::output::say;
 use crate::{runtime, serve};
 
 const PROMOTE_INTERVAL: Duration = Duration::from_millis(500);

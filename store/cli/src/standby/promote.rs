@@ -1,16 +1,15 @@
 //! `kijabi standby promote`. Each step is recorded by the standby, so the command can be run again.
 
 use anyhow::{Context as _, anyhow, ensure};
-use kijabi_common::clock;
+use kijabi_common::terminal::say;
 use kijabi_proto::standby::promote_request::Step;
 use kijabi_proto::standby::{PromoteRequest, Role};
+use kijabi_server::backup::bump;
 use kijabi_store_client::StoreFlags;
 use tokio::process::Command;
 
 use super::connect::Leader;
 use super::{Promote, status};
-use crate::backup::store_bump;
-use crate::output::say;
 use crate::runtime;
 
 const PENDING: &str =
@@ -147,8 +146,8 @@ async fn force(leader: &mut Leader<'_>) -> anyhow::Result<()> {
     let (record, copied) = (leader.record(), leader.status.revision);
     let progress = leader.status.progress.clone().unwrap_or_default();
     let known = copied.max(progress.source_revision).unsigned_abs();
-    let revision = i64::try_from(known + store_bump(known, clock::wall_ms()))
-        .context("the revision is too high")?;
+    let revision =
+        i64::try_from(known + bump::of_store(known)).context("the revision is too high")?;
     leader.step(PromoteRequest { revision, ..request(Step::Force) }).await?;
     say(format_args!(
         "promoted by force. The revision is now {revision}, so watchers must list again"

@@ -2,6 +2,7 @@
 
 use anyhow::ensure;
 use kijabi_common::clock;
+use kijabi_common::terminal::say;
 use kijabi_proto::standby::promotion::Phase;
 use kijabi_proto::standby::{Progress, Record};
 use kijabi_standby::State;
@@ -11,7 +12,6 @@ use serde_json::json;
 use super::Format;
 use super::connect::Leader;
 use crate::kv::visible;
-use crate::output::say;
 
 pub(super) async fn run(flags: &StoreFlags, format: Format) -> anyhow::Result<()> {
     let leader = Leader::find(flags).await?;

@@ -102,6 +102,11 @@ impl Source {
         self.file.path()
     }
 
+    /// The database's revision, without what a WAL adds.
+    pub fn revision(&self) -> Result<u64, BackupError> {
+        Ok(self.file.revision()?.unsigned_abs())
+    }
+
     /// The WAL's summary; a snapshot file has none.
     pub(super) fn log(&self) -> Option<&Summary> {
         self.wal.as_ref().map(|(_, summary)| summary)

@@ -4,6 +4,7 @@
 //! A snapshot file is an etcd database followed by its SHA-256, so etcd's tools and ours can
 //! restore each other's. It never contains Raft state.
 
+pub mod bump;
 pub(crate) mod etcd_data;
 pub(crate) mod etcd_members;
 mod export;
