@@ -91,7 +91,7 @@ impl Slot {
 
     /// Needs a quorum. `None` also if it was sealed with another `sa.key`.
     pub(crate) async fn read(&mut self) -> anyhow::Result<Option<Rollout>> {
-        let found = self.store.range(KEY.into(), "", 1).await;
+        let found = self.store.read(KEY).await;
         let found = found.context("cannot read the cluster's settings")?;
         self.cluster_id = found.header.unwrap_or_default().cluster_id;
         self.revision = found.kvs.first().map_or(0, |it| it.mod_revision);

@@ -12,20 +12,19 @@ use anyhow::{Context as _, bail, ensure};
 use bytes::{Buf as _, Bytes};
 use futures::{StreamExt as _, TryStreamExt as _};
 use kijabi_common::tasks;
-use kijabi_proto::etcdserverpb::kv_client::KvClient;
-use kijabi_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, request_op};
+use kijabi_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op};
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
-use tonic::transport::{Channel, Endpoint};
+
+use crate::cluster::access;
 
 const MAGIC: &str = "kijabi-test-cluster ";
 const FORMAT: u32 = 1;
 const CUT: &str = "it is cut short or damaged";
 /// The first pair has this name, which is also that of its file among the certificates.
 const TOKEN_KEY: &str = "sa.key";
-const OBJECTS_START: &[u8] = b"/registry/";
-const OBJECTS_END: &[u8] = b"/registry0";
+const OBJECTS: &str = "/registry/";
 /// Where API servers note the oldest revision that they rely on.
-const HISTORY_START: &[u8] = b"compact_rev_key";
+const HISTORY_START: &str = "compact_rev_key";
 const FILE_BYTES_MAX: u64 = 1 << 30;
 const PAGE_OBJECTS: i64 = 500;
 /// Both are within the store's default limits for a transaction.
@@ -103,17 +102,11 @@ impl Saved {
 
     /// Captures an idle store and its API server's token key.
     pub(super) async fn take(store: &str, pki: &Path) -> anyhow::Result<Self> {
-        let (mut client, mut objects) = (connect(store).await?, Vec::new());
-        let mut key = Bytes::from_static(OBJECTS_START);
-        loop {
-            let range_end = Bytes::from_static(OBJECTS_END);
-            let request =
-                RangeRequest { key, range_end, limit: PAGE_OBJECTS, ..Default::default() };
-            let page = client.range(request).await?.into_inner().kvs;
-            let Some(last) = page.last() else { break };
-            key = [last.key.as_ref(), b"\0"].concat().into();
-            let lasting = page.into_iter().filter(|one| one.lease == 0);
-            objects.extend(lasting.map(|one| (one.key, one.value)));
+        let store = access::client(vec![store.to_owned()], None).any().await?;
+        let mut objects = Vec::new();
+        let mut pairs = store.scan(OBJECTS, PAGE_OBJECTS);
+        while let Some(pair) = pairs.try_next().await? {
+            objects.extend((pair.lease == 0).then_some((pair.key, pair.value)));
         }
         Ok(Self { token_key: std::fs::read(pki.join(TOKEN_KEY))?.into(), objects })
     }
@@ -122,23 +115,16 @@ impl Saved {
     pub(super) async fn restore(self, store: &str, pki: &Path) -> anyhow::Result<()> {
         std::fs::create_dir_all(pki)?;
         kijabi_pki::write_private(&pki.join(TOKEN_KEY), &self.token_key)?;
-        let mut client = connect(store).await?;
-        let writes =
-            futures::stream::iter(batches(self.objects)).map(|success| {
-                let mut client = client.clone();
-                async move {
-                    client.txn(TxnRequest { success, ..TxnRequest::default() }).await.map(drop)
-                }
-            });
+        let store = &access::client(vec![store.to_owned()], None).any().await?;
+        let writes = futures::stream::iter(batches(self.objects)).map(|success| async move {
+            let request = TxnRequest { success, ..TxnRequest::default() };
+            store.call(store.kv().txn(request)).await.map(drop)
+        });
         writes.buffer_unordered(BATCHES_IN_FLIGHT).try_collect::<()>().await?;
         // The cluster's history begins here. Otherwise each watch cache would replay these writes.
-        let key = Bytes::from_static(HISTORY_START);
-        let read = client.range(RangeRequest { key: key.clone(), ..Default::default() }).await?;
-        let next = read.into_inner().header.context("the store told no revision")?.revision + 1;
-        client
-            .put(PutRequest { key, value: next.to_string().into(), ..Default::default() })
-            .await?;
-        Ok(())
+        let header = store.read(HISTORY_START).await?.header;
+        let next = header.context("the store told no revision")?.revision + 1;
+        Ok(store.put(HISTORY_START.as_bytes(), next.to_string().into(), 0).await?)
     }
 }
 
@@ -199,11 +185,6 @@ fn batches(objects: Vec<(Bytes, Bytes)>) -> Vec<Vec<RequestOp>> {
     }
     all.push(batch);
     all
-}
-
-async fn connect(store: &str) -> anyhow::Result<KvClient<Channel>> {
-    let channel = Endpoint::from_shared(store.to_owned())?.connect().await?;
-    Ok(KvClient::new(channel).max_decoding_message_size(FILE_BYTES_MAX as usize))
 }
 
 #[cfg(test)]

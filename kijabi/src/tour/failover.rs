@@ -7,6 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use futures::TryStreamExt as _;
 use futures::future::{join_all, try_join_all};
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks::Shutdown;
@@ -20,7 +21,6 @@ use crate::cluster::access;
 use crate::process::say;
 
 const PREFIX: &str = "/orders/";
-const PREFIX_END: &str = "/orders0";
 const WRITERS: usize = 30;
 /// How long the rate is measured, before the kill and after the pause.
 const PHASE: Duration = Duration::from_secs(4);
@@ -130,7 +130,7 @@ async fn leader(members: &[Connection]) -> anyhow::Result<usize> {
 
 /// The keys that have the right value, in the order of their revisions.
 async fn stored_keys(member: &Connection) -> anyhow::Result<Vec<String>> {
-    let mut pairs = member.range(PREFIX.into(), PREFIX_END, 0).await?.kvs;
+    let mut pairs: Vec<_> = member.scan(PREFIX, 0).try_collect().await?;
     pairs.retain(|it| it.key == it.value);
     pairs.sort_by_key(|it| it.mod_revision);
     Ok(pairs.iter().map(|it| String::from_utf8_lossy(&it.key).into_owned()).collect())

@@ -58,6 +58,7 @@ const RULES: &[(&[&str], &[&str], &str)] = &[
     (&["AuthClient::new("], &["store/client/"], "kijabi_store_client"),
     (
         &[
+            "KvClient::new(",
             "WatchClient::new(",
             "LeaseClient::new(",
             "ClusterClient::new(",

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
+use futures::TryStreamExt as _;
 use k8s_openapi::api::core::v1::Secret;
 use kijabi_apiserver::backend::storage::Encryption;
 use kube::Api;
@@ -24,7 +25,6 @@ use crate::process::say;
 const CHECK: &str = "Decryption";
 const KEYS_NAMED_MAX: usize = 10;
 const SECRETS: &str = "/registry/secrets/";
-const SECRETS_END: &str = "/registry/secrets0";
 const PAGE_KEYS_MAX: i64 = 100;
 const LIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -49,19 +49,15 @@ async fn lost_key(data: &Path, settings: &Settings) -> anyhow::Result<Option<Str
     let file = encryption::own_file(&data.join(layout::PKI_DIR), settings);
     let Some(file) = file.ok().filter(|it| it.exists()) else { return Ok(None) };
     let keys = Encryption::read(&file).with_context(|| format!("{} is invalid", file.display()))?;
-    let (mut from, mut tried) = (Some(SECRETS.as_bytes().to_vec()), BTreeSet::new());
-    while let Some(first) = from {
-        let page = slot.store.range(first, SECRETS_END, PAGE_KEYS_MAX).await?;
-        from = page.kvs.last().filter(|_| page.more).map(|it| [&it.key[..], &[0]].concat());
-        for pair in &page.kvs {
-            let label = encryption::label_of(&pair.value).filter(|it| !it.starts_with("kms "));
-            let Some(label) = label.filter(|it| tried.insert(it.clone())) else { continue };
-            if !keys.can_read(&pair.key, &pair.value).await && !is_lost(data, &pair.key).await? {
-                let file = encryption::FILE;
-                let lost =
-                    format!("pki/{file} no longer has the key {label:?}, which Secrets need");
-                return Ok(Some(lost));
-            }
+    let mut tried = BTreeSet::new();
+    let mut pairs = slot.store.scan(SECRETS, PAGE_KEYS_MAX);
+    while let Some(pair) = pairs.try_next().await? {
+        let label = encryption::label_of(&pair.value).filter(|it| !it.starts_with("kms "));
+        let Some(label) = label.filter(|it| tried.insert(it.clone())) else { continue };
+        if !keys.can_read(&pair.key, &pair.value).await && !is_lost(data, &pair.key).await? {
+            let file = encryption::FILE;
+            let lost = format!("pki/{file} no longer has the key {label:?}, which Secrets need");
+            return Ok(Some(lost));
         }
     }
     Ok(None)

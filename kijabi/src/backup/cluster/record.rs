@@ -9,7 +9,6 @@ use std::time::Duration;
 use k8s_openapi::api::coordination::v1::Lease;
 use kijabi_bucket::Variables;
 use kijabi_client::time;
-use kijabi_store_client::Client as Store;
 use kube::{Api, Client};
 use serde::{Deserialize, Serialize};
 
@@ -88,11 +87,11 @@ fn warn_if_failed(written: anyhow::Result<()>) {
 
 /// How many backups the last holder of the Lease has kept.
 pub(super) async fn retention(data: &Path) -> anyhow::Result<Option<u32>> {
-    Ok(load(&access::of_machine(data)).await?.map(|it| it.schedule.keep))
+    Ok(load(data).await?.map(|it| it.schedule.keep))
 }
 
-async fn load(access: &Store) -> anyhow::Result<Option<Record>> {
-    let store = access.any().await?;
+async fn load(data: &Path) -> anyhow::Result<Option<Record>> {
+    let store = access::own_member(data).await?;
     if store.get(&format!("/registry/leases/kube-system/{LEASE}")).await?.is_none() {
         return Ok(None);
     }
@@ -101,7 +100,7 @@ async fn load(access: &Store) -> anyhow::Result<Option<Record>> {
 
 /// Whether the last attempt, on any machine, failed. True if that is unknown.
 pub(super) async fn has_failed(data: &Path) -> bool {
-    !matches!(load(&access::of_machine(data)).await, Ok(None | Some(Record { failure: None, .. })))
+    !matches!(load(data).await, Ok(None | Some(Record { failure: None, .. })))
 }
 
 /// What is wrong with the scheduled backups, and what to do.
@@ -110,14 +109,13 @@ pub(crate) async fn problem(
     data: &Path,
     client: &Client,
 ) -> anyhow::Result<Option<(Option<String>, String, String)>> {
-    let access = access::of_machine(data);
-    let local = access.any().await?.below(LOCAL_PREFIX).await?;
+    let local = access::own_member(data).await?.below(LOCAL_PREFIX).await?;
     if let Some(pair) = local.first() {
         let record: Record = serde_json::from_slice(&pair.value)?;
         let remedy = format!("check {}", record.schedule.folder);
         return Ok(record.failed().map(|message| (Some(record.machine), message, remedy)));
     }
-    let Some(record) = load(&access).await? else { return Ok(None) };
+    let Some(record) = load(data).await? else { return Ok(None) };
     let lease = Api::<Lease>::namespaced(client.clone(), "kube-system").get_opt(LEASE).await?;
     let Some(renewed) = lease.and_then(|it| it.spec?.renew_time) else { return Ok(None) };
     let failed = record.failed();

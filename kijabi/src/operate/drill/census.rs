@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use futures::TryStreamExt as _;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use kijabi_store_client::Connection;
 use kube::api::{ApiResource, DynamicObject, ListParams};
@@ -12,8 +13,7 @@ use kube::{Api, Client, ResourceExt as _};
 use crate::machine::api;
 use crate::process::say;
 
-const FIRST: &str = "/registry/";
-const END: &str = "/registry0";
+const PREFIX: &str = "/registry/";
 /// Prefixes of keys that hold no objects.
 const INTERNAL: [&str; 5] = ["health", "kijabi-", "masterleases", "peerserverleases", "ranges/"];
 /// Appears in the error of a list that needs a conversion webhook.
@@ -32,20 +32,17 @@ pub(super) struct Census {
 }
 
 async fn keys(store: &Connection) -> anyhow::Result<Keys> {
-    let (mut all, mut from) = (Keys::new(), FIRST.as_bytes().to_vec());
-    loop {
-        let page = store.range(from, END, PAGE.into()).await?;
-        for pair in &page.kvs {
-            let key = String::from_utf8_lossy(&pair.key[FIRST.len()..]);
-            if let Some((_, name)) = key.rsplit_once('/')
-                && (is_custom(&key) || !INTERNAL.iter().any(|it| key.starts_with(it)))
-            {
-                all.insert((pair.mod_revision.to_string(), name.to_owned()), key.to_string());
-            }
+    let mut all = Keys::new();
+    let mut pairs = store.scan(PREFIX, PAGE.into());
+    while let Some(pair) = pairs.try_next().await? {
+        let key = String::from_utf8_lossy(&pair.key[PREFIX.len()..]);
+        if let Some((_, name)) = key.rsplit_once('/')
+            && (is_custom(&key) || !INTERNAL.iter().any(|it| key.starts_with(it)))
+        {
+            all.insert((pair.mod_revision.to_string(), name.to_owned()), key.to_string());
         }
-        let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(all) };
-        from = [&last.key[..], &[0]].concat();
     }
+    Ok(all)
 }
 
 fn is_custom(key: &str) -> bool {

@@ -20,8 +20,6 @@ use crate::machine::encryption::{self, NewKey};
 use crate::process::say;
 
 const PREFIX: &str = "/registry/secrets/";
-/// The range end for that prefix.
-const END: &str = "/registry/secrets0";
 /// A Secret has up to 1 MiB.
 const STORE_PAGE: i64 = 32;
 const API_PAGE: u32 = 500;
@@ -134,18 +132,13 @@ fn answered<T>(outcome: kube::Result<T>) -> anyhow::Result<kube::Result<T>> {
 /// Counts the stored Secrets by encryption key.
 async fn stored(driver: &Driver) -> anyhow::Result<BTreeMap<String, usize>> {
     let store = access::own_member(&driver.data).await?;
-    let (mut from, mut counts) = (PREFIX.as_bytes().to_vec(), BTreeMap::new());
-    loop {
-        let page = store.range(from, END, STORE_PAGE).await.context("cannot read the store")?;
-        for pair in &page.kvs {
-            let key = encryption::label_of(&pair.value).unwrap_or_else(|| PLAIN.to_owned());
-            *counts.entry(key).or_default() += 1;
-        }
-        match page.kvs.last().filter(|_| page.more) {
-            Some(last) => from = [&last.key[..], &[0]].concat(),
-            None => return Ok(counts),
-        }
+    let mut counts = BTreeMap::new();
+    let mut pairs = store.scan(PREFIX, STORE_PAGE);
+    while let Some(pair) = pairs.try_next().await.context("cannot read the store")? {
+        let key = encryption::label_of(&pair.value).unwrap_or_else(|| PLAIN.to_owned());
+        *counts.entry(key).or_default() += 1;
     }
+    Ok(counts)
 }
 
 #[cfg(test)]

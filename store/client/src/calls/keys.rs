@@ -1,6 +1,8 @@
 //! Reads and writes keys.
 
 use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::kv_client::KvClient;
 use kijabi_proto::etcdserverpb::lease_client::LeaseClient;
@@ -16,30 +18,30 @@ impl Connection {
         KvClient::new(self.channel()).max_decoding_message_size(usize::MAX)
     }
 
-    /// The first `limit` keys in `[from, end)`, with their values.
-    pub async fn range(
-        &self,
-        from: Vec<u8>,
-        end: &'static str,
-        limit: i64,
-    ) -> Result<pb::RangeResponse, Error> {
-        let request = pb::RangeRequest {
-            key: from.into(),
-            range_end: end.into(),
-            limit,
-            ..Default::default()
-        };
-        self.call(self.kv().range(request)).await
+    /// A linearizable read of one key, with the store's header.
+    pub async fn read(&self, key: &'static str) -> Result<pb::RangeResponse, Error> {
+        self.call(self.kv().range(pb::RangeRequest { key: key.into(), ..Default::default() })).await
+    }
+
+    /// Reads the keys of a prefix in pages of `limit`, or at once for 0. Each page is current when it
+    /// is read, so no compaction interrupts them.
+    pub fn scan(&self, prefix: &str, limit: i64) -> BoxStream<'_, Result<KeyValue, Error>> {
+        let first = pb::RangeRequest { limit, ..range_of(prefix) };
+        let pages = stream::try_unfold(Some(first), move |request| async move {
+            let Some(request) = request else { return Ok::<_, Error>(None) };
+            let page = self.call(self.kv().range(request.clone())).await?;
+            let rest = page.kvs.last().filter(|_| page.more).map(|last| pb::RangeRequest {
+                key: [&last.key[..], &[0]].concat().into(),
+                ..request
+            });
+            Ok(Some((stream::iter(page.kvs).map(Ok::<_, Error>), rest)))
+        });
+        pages.try_flatten().boxed()
     }
 
     /// A serializable read of a prefix, which needs no quorum.
     pub async fn below(&self, prefix: &str) -> Result<Vec<KeyValue>, Error> {
-        let request = pb::RangeRequest {
-            key: prefix.to_owned().into(),
-            range_end: [prefix.as_bytes(), &[0xff]].concat().into(),
-            serializable: true,
-            ..Default::default()
-        };
+        let request = pb::RangeRequest { serializable: true, ..range_of(prefix) };
         Ok(self.call(self.kv().range(request)).await?.kvs)
     }
 
@@ -86,4 +88,10 @@ impl Connection {
         let request = pb::LeaseGrantRequest { ttl, id: 0 };
         Ok(self.call(LeaseClient::new(self.channel()).lease_grant(request)).await?.id)
     }
+}
+
+/// All keys that continue `prefix` with UTF-8, which has no byte 0xff.
+fn range_of(prefix: &str) -> pb::RangeRequest {
+    let range_end = [prefix.as_bytes(), &[0xff]].concat().into();
+    pb::RangeRequest { key: prefix.to_owned().into(), range_end, ..Default::default() }
 }
