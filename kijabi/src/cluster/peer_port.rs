@@ -13,10 +13,9 @@ use kijabi_proto::command::membership_client::MembershipClient;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::peer::peer_client::PeerClient;
 use kijabi_proto::peer::{GoneRequest, LogId, Vote};
-use kijabi_store_client::{Dialer, TlsFiles};
+use kijabi_store_client::{Link, TlsFiles};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tonic::transport::Channel;
 
 use crate::machine::layout;
 
@@ -26,7 +25,7 @@ const ACCEPT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// A member that has answered.
 pub(crate) struct Peer {
-    channel: Channel,
+    link: Link,
     cluster_id: u64,
     /// Its view of the membership.
     pub(crate) members: Vec<pb::Member>,
@@ -59,12 +58,12 @@ impl Peer {
             skips_verification: false,
         };
         let asked = async {
-            let dialer = Dialer::new(&format!("https://{at}"), &tls, RESPONSE_TIMEOUT, "kijabi")?;
-            let channel = dialer.connect().await?;
-            let mut client = MembershipClient::new(channel.clone());
+            let link = Link::new(&format!("https://{at}"), &tls, RESPONSE_TIMEOUT, "kijabi")?;
+            let link = link.connected().await?;
+            let mut client = MembershipClient::new(link.clone());
             let answer = client.members(MembersRequest::default()).await;
             let answer = answer.map_err(|status| anyhow!("{}", status.message()))?.into_inner();
-            anyhow::Ok(Self { channel, cluster_id: answer.cluster_id, members: answer.members })
+            anyhow::Ok(Self { link, cluster_id: answer.cluster_id, members: answer.members })
         };
         match timeout(RESPONSE_TIMEOUT, asked).await.context("no answer in time").flatten() {
             Ok(peer) => Ok(Some(peer)),
@@ -85,7 +84,7 @@ impl Peer {
         {
             request.metadata_mut().insert(name, format!("{id:x}").parse().ok()?);
         }
-        let mut client = PeerClient::new(self.channel.clone());
+        let mut client = PeerClient::new(self.link.clone());
         let answer = timeout(RESPONSE_TIMEOUT, client.gone(request)).await.ok()?.ok()?;
         Some(answer.into_inner().last.unwrap_or_default())
     }

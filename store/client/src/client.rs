@@ -15,9 +15,9 @@ use tonic::Request;
 use tonic::metadata::MetadataValue;
 
 use crate::connection::Connection;
-use crate::dial::Dialer;
 use crate::error::{Error, Failures};
 use crate::flags::StoreFlags;
+use crate::link::Link;
 use crate::transport::Transport;
 use crate::urls;
 
@@ -58,6 +58,16 @@ impl Client {
         Self::new(flags)
     }
 
+    /// The same endpoints and certificates, without the login.
+    pub fn anonymous(&self) -> Self {
+        Self::new(StoreFlags {
+            user: None,
+            password: None,
+            password_file: None,
+            ..self.flags.clone()
+        })
+    }
+
     /// What it was made from.
     pub fn flags(&self) -> &StoreFlags {
         &self.flags
@@ -70,20 +80,15 @@ impl Client {
 
     /// Connects to one member, and logs in if the store has auth.
     pub async fn connect(&self, endpoint: &str) -> Result<Connection, Error> {
-        let connection = self.dial(endpoint).await?;
-        connection.within(connection.timeout, connection.transport.log_in(None)).await?;
-        Ok(connection)
-    }
-
-    /// Connects to one member, and logs in only when a call needs it.
-    pub async fn dial(&self, endpoint: &str) -> Result<Connection, Error> {
         let flags = &self.flags;
         let user = flags.login()?;
         let url = flags.url(endpoint);
-        let dialer = Dialer::new(&url, &flags.tls()?, flags.dial_timeout(), "kijabi");
-        let dialer = dialer.map_err(|error| Error::Settings(format!("{url}: {error}")))?;
-        let transport = Transport::new(dialer.connect().await?, user);
-        Ok(Connection { url, transport, timeout: flags.call_timeout() })
+        let link = Link::new(&url, &flags.tls()?, flags.dial_timeout(), "kijabi");
+        let link = link.map_err(|error| Error::Settings(format!("{url}: {error}")))?;
+        let transport = Transport::new(link.connected().await?, user);
+        let member = Connection { url, transport, timeout: flags.call_timeout() };
+        member.within(member.timeout, member.transport.log_in(None)).await?;
+        Ok(member)
     }
 
     /// The only endpoint, whatever its state. Of several, a voter that has a leader.
@@ -263,11 +268,9 @@ impl Client {
     pub async fn is_alive(&self, member: &pb::Member) -> bool {
         let answers = |url: String| async move {
             let asking = async {
-                let mut at = self.dial(&url).await?;
-                if !self.may_log_in(&url).await {
-                    at.transport = at.transport.anonymous();
-                }
-                at.member_id().await
+                let client =
+                    if self.may_log_in(&url).await { self.clone() } else { self.anonymous() };
+                client.connect(&url).await?.member_id().await
             };
             match tokio::time::timeout(ALIVE_TIMEOUT, asking).await {
                 Ok(Ok(id)) => id == member.id,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{HeaderValue, Uri};
+use http::Uri;
 use hyper_util::rt::TokioIo;
 use kijabi_net::gather::Gather;
 use kijabi_net::tls::{self, Identity, Trust};
@@ -14,15 +14,9 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 use tokio_rustls::TlsConnector;
-use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt as _;
-use tower::util::BoxService;
 
-use crate::error::{Error, root_cause};
-
-/// The keepalive period and timeout together bound how long a stream waits on a hung member.
-pub(crate) const KEEPALIVE_PERIOD: Duration = Duration::from_secs(10);
-pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+use crate::error::Error;
 
 /// PEM files for `https://` endpoints. They are read for each connection, so they can be rotated.
 #[derive(Clone, Debug, Default)]
@@ -59,32 +53,17 @@ enum Target {
     Tcp(Uri, Option<TlsFiles>),
 }
 
-/// A member's address and the dial timeout.
-#[derive(Clone, Debug)]
-pub(crate) struct DialConfig {
+/// Dials one member.
+#[derive(Debug)]
+pub(crate) struct Dialer {
     target: Target,
     /// The scheme and authority of its requests.
-    origin: Uri,
+    pub(crate) origin: Uri,
     timeout: Duration,
 }
 
-/// Dials one member. Its channels coalesce the frames of concurrent requests into one write.
-#[derive(Debug)]
-pub struct Dialer {
-    url: String,
-    endpoint: Endpoint,
-    pub(crate) dial_config: DialConfig,
-    pub(crate) user_agent: HeaderValue,
-}
-
 impl Dialer {
-    /// Checks the URL and the TLS files. `timeout` covers connecting and the TLS handshake.
-    pub fn new(
-        url: &str,
-        tls: &TlsFiles,
-        timeout: Duration,
-        user_agent: &'static str,
-    ) -> Result<Self, Error> {
+    pub(crate) fn new(url: &str, tls: &TlsFiles, timeout: Duration) -> Result<Self, Error> {
         let uri = || url.parse::<Uri>().map_err(Error::settings);
         let target = if let Some(path) = url.strip_prefix("unix://").or(url.strip_prefix("unix:")) {
             Target::Unix(path.into())
@@ -100,41 +79,13 @@ impl Dialer {
             Target::Tcp(uri, _) => uri.clone(),
             Target::Unix(_) => Uri::from_static("http://localhost"),
         };
-        // tonic sees a plain connection and never dials this address.
-        let endpoint = Endpoint::from_static("http://localhost")
-            .origin(origin.clone())
-            .http2_keep_alive_interval(KEEPALIVE_PERIOD)
-            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-            .user_agent(user_agent)
-            .map_err(Error::settings)?;
-        let user_agent = user_agent.parse().map_err(Error::settings)?;
-        let dial_config = DialConfig { target, origin, timeout };
-        Ok(Self { url: url.to_owned(), endpoint, dial_config, user_agent })
+        Ok(Self { target, origin, timeout })
     }
 
-    /// Connects now and returns the channel.
-    pub async fn connect(self) -> Result<Channel, Error> {
-        let connecting = self.endpoint.connect_with_connector(self.dial_config.connector());
-        connecting.await.map_err(|error| Error::failed(&self.url, root_cause(&error)))
-    }
-}
-
-type Dialed = TokioIo<Gather<Box<dyn Stream>>>;
-
-impl DialConfig {
-    pub(crate) fn origin(&self) -> Uri {
-        self.origin.clone()
-    }
-
-    fn connector(self) -> BoxService<Uri, Dialed, io::Error> {
-        BoxService::new(tower::service_fn(move |_: Uri| self.clone().dial()))
-    }
-
-    /// Applies the timeout here, because tonic's own would not yield a `ConnectError`, which shows
-    /// that nothing was sent.
-    pub(crate) async fn dial(self) -> io::Result<Dialed> {
-        let stream = tokio::time::timeout(self.timeout, open(self.target, self.timeout)).await??;
-        Ok(TokioIo::new(Gather::always(stream)))
+    /// The stream coalesces the frames of concurrent requests into one write.
+    pub(crate) async fn dial(&self) -> io::Result<TokioIo<Gather<Box<dyn Stream>>>> {
+        let opening = open(self.target.clone(), self.timeout);
+        Ok(TokioIo::new(Gather::always(tokio::time::timeout(self.timeout, opening).await??)))
     }
 }
 

@@ -1,7 +1,7 @@
 //! The client of a Kijabi or an etcd, for the store's commands, standbys, archivers and machines.
 //!
 //! A [`Client`] chooses a member and gives a [`Connection`] to it, which stays logged in. A
-//! [`Follower`] reads every revision over one. The API server has the lighter [`Link`] instead.
+//! [`Follower`] reads every revision over one. The API server uses the bare [`Link`] below it.
 
 mod calls;
 mod client;
@@ -20,7 +20,7 @@ pub use self::calls::members::initial_cluster;
 pub use self::calls::source::ALL;
 pub use self::client::Client;
 pub use self::connection::Connection;
-pub use self::dial::{Dialer, TlsFiles};
+pub use self::dial::TlsFiles;
 pub use self::error::{Discontinuity, Error, Failures};
 pub use self::flags::{StoreFlags, duration};
 pub use self::follow::{Batch, Early, FirstEvent, Follower, Watch, revision_of};

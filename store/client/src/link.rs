@@ -21,16 +21,19 @@ use prost::Message;
 use tokio::sync::RwLock;
 use tonic::body::Body;
 use tonic::{Code, ConnectError, Status};
+use tower::BoxError;
 
-use crate::dial::{DialConfig, Dialer, KEEPALIVE_PERIOD, KEEPALIVE_TIMEOUT};
-
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
+use crate::dial::{Dialer, TlsFiles};
+use crate::error::{Error, root_cause};
 
 /// The gRPC message prefix: compression flag and length.
 const PREFIX_BYTES: usize = 5;
 /// With HTTP/2's default of 16 KiB, each side makes a system call for every few objects of a list
 /// or watch.
 const FRAME_BYTES_MAX: u32 = 120 << 10;
+/// The keepalive period and timeout together bound how long a stream waits on a hung member.
+const KEEPALIVE_PERIOD: Duration = Duration::from_secs(10);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection for generated clients and for [`Link::unary`]. Cloning shares it.
 #[derive(Clone, Debug)]
@@ -38,20 +41,38 @@ pub struct Link(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    dial_config: DialConfig,
+    url: String,
+    dialer: Dialer,
     user_agent: HeaderValue,
     sender: RwLock<Option<SendRequest<Body>>>,
 }
 
-impl Dialer {
-    /// Returns a [`Link`] that connects on first use.
-    pub fn link(self) -> Link {
-        let Self { dial_config, user_agent, .. } = self;
-        Link(Arc::new(Shared { dial_config, user_agent, sender: RwLock::new(None) }))
-    }
-}
-
 impl Link {
+    /// Checks the URL and the TLS files, and connects on first use. `timeout` covers connecting and
+    /// the TLS handshake.
+    pub fn new(
+        url: &str,
+        tls: &TlsFiles,
+        timeout: Duration,
+        user_agent: &'static str,
+    ) -> Result<Self, Error> {
+        let dialer = Dialer::new(url, tls, timeout)?;
+        let user_agent = HeaderValue::from_static(user_agent);
+        Ok(Self(Arc::new(Shared {
+            url: url.into(),
+            dialer,
+            user_agent,
+            sender: RwLock::new(None),
+        })))
+    }
+
+    /// Connects now.
+    pub async fn connected(self) -> Result<Self, Error> {
+        let connected = Box::pin(self.connect()).await;
+        connected.map_err(|error| Error::failed(&self.0.url, root_cause(&*error)))?;
+        Ok(self)
+    }
+
     /// Calls the method at `path`. `timeout` is the value of `grpc-timeout`, such as `10S`.
     pub async fn unary<A: Message + Default>(
         &self,
@@ -73,8 +94,11 @@ impl Link {
     }
 
     /// A [`ConnectError`] means that nothing was sent.
-    async fn send(&self, mut request: Request<Body>) -> Result<Response<Incoming>, BoxError> {
-        let mut uri = self.0.dial_config.origin().into_parts();
+    pub(crate) async fn send(
+        &self,
+        mut request: Request<Body>,
+    ) -> Result<Response<Incoming>, BoxError> {
+        let mut uri = self.0.dialer.origin.clone().into_parts();
         uri.path_and_query = request.uri().path_and_query().cloned();
         *request.uri_mut() = Uri::from_parts(uri)?;
         request.headers_mut().insert(USER_AGENT, self.0.user_agent.clone());
@@ -94,7 +118,7 @@ impl Link {
         if let Some(sender) = cached.as_ref().filter(|sender| !sender.is_closed()) {
             return Ok(sender.clone());
         }
-        let stream = Box::pin(self.0.dial_config.clone().dial()).await?;
+        let stream = Box::pin(self.0.dialer.dial()).await?;
         let mut builder = Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())

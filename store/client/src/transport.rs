@@ -16,10 +16,10 @@ use kijabi_proto::etcdserverpb::auth_client::AuthClient;
 use tokio::sync::Mutex;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::transport::Channel;
-use tower::{BoxError, ServiceExt as _};
+use tower::BoxError;
 
 use crate::flags::Password;
+use crate::link::Link;
 
 /// The requests of these calls never end, so they cannot be kept for a second attempt.
 const STREAMS: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
@@ -30,7 +30,7 @@ const LOGIN_NEEDED: [EtcdError; 3] =
 /// What generated clients of a [`crate::Connection`] are built on. Clones share it.
 #[derive(Clone)]
 pub struct Transport {
-    channel: Channel,
+    pub(crate) link: Link,
     login: Option<Arc<Login>>,
 }
 
@@ -42,16 +42,16 @@ struct Login {
 }
 
 impl Transport {
-    pub(crate) fn new(channel: Channel, user: Option<(&str, Password)>) -> Self {
+    pub(crate) fn new(link: Link, user: Option<(&str, Password)>) -> Self {
         let login = user.map(|(name, password)| {
             Arc::new(Login { name: name.into(), password, token: Mutex::default() })
         });
-        Self { channel, login }
+        Self { link, login }
     }
 
     /// The same connection, without the login.
     pub(crate) fn anonymous(&self) -> Self {
-        Self::new(self.channel.clone(), None)
+        Self::new(self.link.clone(), None)
     }
 
     pub(crate) async fn token(&self) -> Option<HeaderValue> {
@@ -67,7 +67,7 @@ impl Transport {
         }
         let password = login.password.read().map_err(Status::unauthenticated)?;
         let request = AuthenticateRequest { name: login.name.clone(), password };
-        *token = match AuthClient::new(self.channel.clone()).authenticate(request).await {
+        *token = match AuthClient::new(self.link.clone()).authenticate(request).await {
             Ok(response) => {
                 let value = HeaderValue::try_from(response.into_inner().token);
                 let mut value =
@@ -110,7 +110,7 @@ impl Transport {
         if let Some(token) = token {
             head.headers.insert("token", token);
         }
-        Ok(self.channel.clone().oneshot(Request::from_parts(head, body)).await?)
+        Ok(self.link.send(Request::from_parts(head, body)).await?.map(Body::new))
     }
 }
 

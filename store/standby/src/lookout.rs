@@ -4,10 +4,9 @@
 
 use std::time::Duration;
 
-use futures::future::select_ok;
 use kijabi_proto::standby::Role;
 use kijabi_server::standby::{Demands, Replica};
-use kijabi_store_client::{self as source, Client, Connection};
+use kijabi_store_client::{self as source, Client, Connection, Failures};
 
 use crate::{listeners, notes};
 
@@ -55,24 +54,17 @@ async fn ask(
     replica: &Replica,
     source: &Client,
     known: Option<Connection>,
-) -> Result<Option<Connection>, source::Error> {
+) -> Result<Option<Connection>, Failures> {
     if let Some(link) = known
         && let Ok(open) = open_revision(source, &link).await
     {
         return Ok(open.map(|_| link));
     }
-    let unnamed = notes::unnamed_members(replica, source).await;
-    let named = source.urls();
-    let mut asking = Vec::new();
-    for url in named.iter().chain(&unnamed) {
-        asking.push(Box::pin(ask_at(source, url)));
-    }
-    select_ok(asking).await.map(|(open, _others)| open)
-}
-
-async fn ask_at(source: &Client, url: &str) -> Result<Option<Connection>, source::Error> {
-    let link = source.dial(url).await?;
-    Ok(open_revision(source, &link).await?.map(|_| link))
+    let urls = [source.urls(), notes::unnamed_members(replica, source).await].concat();
+    let is_open = |link: Connection| async move {
+        open_revision(source, &link).await.map(|open| open.map(|_| link))
+    };
+    source.at(urls).anonymous().choose(is_open).await
 }
 
 /// The revision of a member of the source, if that had auth disabled at or after it.

@@ -8,7 +8,7 @@ use http::HeaderValue;
 use kijabi_proto::command::{TxnAnswer, TxnsRequest, TxnsResponse};
 use kijabi_proto::etcdserverpb::{self as pb, request_op};
 use kijabi_proto::{TXNS_MAX, TXNS_PATH};
-use kijabi_store_client::{Dialer, Link, TlsFiles, Txns};
+use kijabi_store_client::{Link, TlsFiles, Txns};
 use kijabi_tests::etcd::{Kind, Member};
 use prost::Message as _;
 use tonic::{Code, Status};
@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 const LIMIT: Duration = Duration::from_secs(60);
 
 fn link(member: &Member) -> Link {
-    Dialer::new(&member.endpoint(), &TlsFiles::default(), LIMIT, "test").unwrap().link()
+    Link::new(&member.endpoint(), &TlsFiles::default(), LIMIT, "test").unwrap()
 }
 
 /// Creates `key` unless it is there.

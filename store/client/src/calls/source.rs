@@ -4,16 +4,18 @@
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kijabi_common::clock;
+use kijabi_proto::command::{TxnsRequest, TxnsResponse};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::auth_client::AuthClient;
 use kijabi_proto::etcdserverpb::lease_client::LeaseClient;
 use kijabi_proto::standby::standby_client::StandbyClient;
-use kijabi_proto::{EtcdError, standby};
+use kijabi_proto::{EtcdError, TXNS_PATH, standby};
 use tonic::Code;
 
 use super::{MESSAGE_BYTES_MAX, SCAN_TIMEOUT};
 use crate::connection::Connection;
 use crate::error::Error;
+use crate::link::timeout_value;
 use crate::position::Head;
 use crate::transport::Transport;
 
@@ -136,6 +138,16 @@ impl Connection {
         let users = self.call(client.user_list(pb::AuthUserListRequest {})).await?.users;
         let roles = self.call(client.role_list(pb::AuthRoleListRequest {})).await?.roles;
         Ok(Some([users, roles]).filter(|it| !it.iter().all(Vec::is_empty)))
+    }
+
+    /// Whether the member has Kijabi's call for several transactions, which is older than standbys.
+    pub async fn is_kijabi(&self) -> Result<bool, Error> {
+        let none = TxnsRequest::default();
+        let call = self.transport.link.unary(TXNS_PATH, &none, timeout_value(self.timeout), 0);
+        match self.within::<TxnsResponse>(self.timeout, call).await {
+            Err(error) if error.has_code(Code::Unimplemented) => Ok(false),
+            answer => answer.map(|_| true),
+        }
     }
 
     /// The member's record; `None` from etcd, and from a Kijabi that knows no standby.

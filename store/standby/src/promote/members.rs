@@ -4,15 +4,11 @@
 //! the member's would later be taken as proof that it has stopped.
 
 use futures::future::join_all;
-use http::uri::PathAndQuery;
 use kijabi_common::clock;
-use kijabi_proto::TXNS_PATH;
-use kijabi_proto::command::{TxnsRequest, TxnsResponse};
 use kijabi_proto::etcdserverpb::Member;
 use kijabi_proto::standby::Promotion;
 use kijabi_store_client::{self as source, Client, Connection};
-use tonic::{Code, Request, Status};
-use tonic_prost::ProstCodec;
+use tonic::Code;
 
 use super::refuse;
 use super::stopped::{Port, probe};
@@ -25,7 +21,8 @@ use crate::{fence, notes};
 pub(super) async fn find(leader: &Leader) -> Result<(Connection, Promotion), Error> {
     let link = connect(leader).await?;
     let is_etcd = link.record().await?.is_none();
-    if is_etcd && is_kijabi(&link).await? {
+    // An earlier Kijabi expires leases in spite of an alarm.
+    if is_etcd && link.is_kijabi().await? {
         return refuse(format!("{} is a Kijabi that cannot be fenced: upgrade it first", link.url));
     }
     let (mut members, mut promotion) =
@@ -126,22 +123,6 @@ async fn answer(leader: &Leader, url: &str) -> Option<String> {
         _ => true,
     };
     answers.then(|| format!("{url} answers ({error})"))
-}
-
-/// An earlier Kijabi expires leases in spite of an alarm. Its call for several transactions tells
-/// it from etcd.
-async fn is_kijabi(link: &Connection) -> Result<bool, Error> {
-    let mut client = tonic::client::Grpc::new(link.channel());
-    let calling = async {
-        client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        let (path, codec) =
-            (PathAndQuery::from_static(TXNS_PATH), ProstCodec::<_, TxnsResponse>::default());
-        client.unary(Request::new(TxnsRequest::default()), path, codec).await
-    };
-    match link.call(calling).await {
-        Err(error) if error.has_code(Code::Unimplemented) => Ok(false),
-        answer => Ok(answer.map(|_| true)?),
-    }
 }
 
 enum Found {

@@ -90,7 +90,7 @@ fn members(promotion: &Promotion) -> impl Iterator<Item = &String> {
 /// Opens a stream, and returns when it has ended. It needs no login, because a stream outlasts the
 /// refusal of its watcher.
 async fn hold_stream(source: &Client, url: &str) -> Result<(), source::Error> {
-    let link = source.dial(url).await?;
+    let link = source.anonymous().connect(url).await?;
     let mut responses = link.watch_as_copy(WatchCreateRequest::default()).await?;
     while responses.next().await.is_ok() {}
     Ok(())

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::TryFutureExt as _;
 use kijabi_proto::etcdserverpb::{TxnRequest, TxnResponse};
 use kijabi_store_client::TlsFiles;
-use kijabi_store_client::{Dialer, Link, Txns, timeout_value};
+use kijabi_store_client::{Link, Txns, timeout_value};
 use prost::Message;
 use tonic::{Code, Response, Status};
 
@@ -75,9 +75,8 @@ impl Members {
             return Err(StoreError::Other("no store endpoint is given".into()));
         }
         let all = endpoints.iter().map(|url| {
-            let link = Dialer::new(url, tls, STORE_CONNECT_TIMEOUT, "kijabi-apiserver")
-                .map_err(|why| StoreError::Other(format!("store endpoint {url:?}: {why}")))?
-                .link();
+            let link = Link::new(url, tls, STORE_CONNECT_TIMEOUT, "kijabi-apiserver")
+                .map_err(|why| StoreError::Other(format!("store endpoint {url:?}: {why}")))?;
             let txns = Txns::new(link.clone(), STORE_REQUEST_TIMEOUT, STORE_RESPONSE_BYTES_MAX);
             Ok(Member { link, txns })
         });
