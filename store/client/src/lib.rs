@@ -23,7 +23,7 @@ pub use self::connection::Connection;
 pub use self::dial::TlsFiles;
 pub use self::error::{Discontinuity, Error, Failures};
 pub use self::flags::{StoreFlags, duration};
-pub use self::follow::{Batch, Early, FirstEvent, Follower, Watch, revision_of};
+pub use self::follow::{Batch, FirstEvent, Follower, Watch, revision_of};
 pub use self::link::{Link, timeout_value};
 pub use self::position::{Head, Seen};
 pub use self::transport::Transport;

@@ -339,11 +339,11 @@ impl Archiver {
             let time_ms = taken.mark.answered_ms;
             let name = Snapshot { sequence, time_ms, revision, timeline, chain, auth };
             self.files.upload(name, taken.packed).await?;
-            anyhow::Ok(header)
+            anyhow::Ok((header, revision))
         };
-        let begun = link.watch_during(begun).await;
+        let begun = link.follow_copy(begun).await;
         memory.next_snapshot = clock::now() + memory.snapshots.failed().max(started.elapsed());
-        let (mut header, watch) = begun?;
+        let (mut header, revisions) = begun?;
         if header.reason.is_empty() && memory.quiet_at.is_some() {
             header.reason = "the earlier files have disappeared".into();
             self.metrics.set_lost(true);
@@ -355,7 +355,6 @@ impl Archiver {
             self.metrics.note_gap();
             tracing::warn!(timeline, revision, reason, "the archive begins again with a snapshot");
         }
-        let revisions = watch.follow(link, header.revision);
         Ok(Some((Draft::new(header), revisions)))
     }
 }

@@ -10,11 +10,15 @@ use kijabi_server::usage::Grouping;
 use kijabi_store_client::StoreFlags;
 
 #[derive(Args, Debug)]
+#[command(mut_arg("dial_timeout", |it| it.default_value("2s")))]
+#[command(mut_arg("command_timeout", |it| {
+    it.default_value("5s").help("Time to find a member that has a leader, and time for its answer")
+}))]
 pub struct Kv {
     #[command(subcommand)]
     pub(super) command: Command,
     #[command(flatten)]
-    pub(super) target: Target,
+    pub(super) store: StoreFlags,
     /// Output format; JSON has keys and values in base64, as etcdctl's does.
     #[arg(short, long, visible_short_alias = 'w', visible_alias = "write-out", global = true)]
     #[arg(env = "ETCDCTL_WRITE_OUT", default_value = "simple")]
@@ -25,16 +29,6 @@ pub struct Kv {
 pub(super) enum Format {
     Simple,
     Json,
-}
-
-#[derive(Args, Debug)]
-#[command(mut_arg("dial_timeout", |it| it.default_value("2s")))]
-#[command(mut_arg("command_timeout", |it| {
-    it.default_value("5s").help("Time to find a member that has a leader, and time for its answer")
-}))]
-pub(super) struct Target {
-    #[command(flatten)]
-    pub(super) flags: StoreFlags,
 }
 
 #[derive(Debug, Subcommand)]

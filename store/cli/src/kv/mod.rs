@@ -46,7 +46,7 @@ pub fn run(kv: &Kv) -> anyhow::Result<()> {
 
 impl Kv {
     fn client(&self) -> Client {
-        Client::new(self.target.flags.clone())
+        Client::new(self.store.clone())
     }
 
     async fn member(&self) -> anyhow::Result<Connection> {
@@ -123,15 +123,14 @@ async fn delete(kv: &Kv, keys: &Keys) -> anyhow::Result<()> {
 }
 
 async fn status(kv: &Kv) -> anyhow::Result<()> {
-    let target = &kv.target;
     let client = &kv.client();
-    let asked = target
-        .flags
+    let asked = kv
+        .store
         .endpoints
         .iter()
         .map(|url| async move { client.connect(url).await?.status().await });
     let (mut objects, mut problems) = (Vec::new(), Vec::new());
-    for (url, answer) in target.flags.endpoints.iter().zip(futures::future::join_all(asked).await) {
+    for (url, answer) in kv.store.endpoints.iter().zip(futures::future::join_all(asked).await) {
         let Ok(it) = answer.map_err(|error| problems.push(format!("{url}: {}", error.reason())))
         else {
             continue;

@@ -34,7 +34,9 @@ type Received = Result<WatchResponse, Error>;
 pub struct Follower {
     connection: Connection,
     /// `None` until it is opened, or opened again.
-    stream: Option<Early>,
+    watch: Option<Watch>,
+    /// What was read from the watch while a snapshot was copied.
+    ahead: VecDeque<Received>,
     has_fragments: bool,
     events: Events,
     /// Dealt with once the whole revisions before it have been taken.
@@ -43,12 +45,6 @@ pub struct Follower {
     heard: Instant,
     /// Whether the member then had revisions that the watch has not sent.
     is_behind: bool,
-}
-
-/// A watch that was opened before a snapshot, so that no compaction can take what follows that.
-pub struct Early {
-    watch: Watch,
-    ahead: VecDeque<Received>,
 }
 
 enum Interruption {
@@ -63,7 +59,8 @@ impl Connection {
     pub fn follow(&self, revision: i64, first: FirstEvent) -> Follower {
         Follower {
             connection: self.clone(),
-            stream: None,
+            watch: None,
+            ahead: VecDeque::new(),
             has_fragments: false,
             events: Events::after(revision, first),
             interruption: None,
@@ -72,59 +69,43 @@ impl Connection {
         }
     }
 
-    /// Runs `copy`, which takes a snapshot of this member, with a watch that began before it.
-    pub async fn watch_during<T, E: From<Error>>(
+    /// Runs `copy`, which takes a snapshot of this member and returns its revision too, and follows
+    /// from there. The watch begins first, so that no compaction can take what follows the snapshot.
+    pub async fn follow_copy<T, E: From<Error>>(
         &self,
-        copy: impl Future<Output = Result<T, E>>,
-    ) -> Result<(T, Early), E> {
+        copy: impl Future<Output = Result<(T, i64), E>>,
+    ) -> Result<(T, Follower), E> {
         // From the present: a watcher that has to catch up can lose the race with a compaction.
-        let mut early = Early::open(self, 0, false).await?;
-        let created = self.in_time(self.timeout, early.watch.next()).await??;
-        early.ahead.push_back(Ok(created));
-        let copied = tokio::select! {
+        let mut watch = self.watch_all(0, false).await?;
+        let created = self.in_time(self.timeout, watch.next()).await??;
+        let mut ahead = VecDeque::from([Ok(created)]);
+        let (copied, revision) = tokio::select! {
             copied = copy => copied?,
-            never = early.read_ahead() => match never {},
+            never = read_ahead(&mut watch, &mut ahead) => match never {},
         };
-        Ok((copied, early))
+        let follower = self.follow(revision, FirstEvent::Unknown);
+        Ok((copied, Follower { watch: Some(watch), ahead, ..follower }))
     }
-}
 
-// === impl Early ===
-
-impl Early {
-    async fn open(member: &Connection, start_revision: i64, fragment: bool) -> Result<Self, Error> {
+    async fn watch_all(&self, start_revision: i64, fragment: bool) -> Result<Watch, Error> {
         let all =
             WatchCreateRequest { range_end: ALL, start_revision, fragment, ..Default::default() };
-        Ok(Self { watch: member.watch_as_copy(all).await?, ahead: VecDeque::new() })
-    }
-
-    /// Follows from the end of the snapshot, which `member` took at `revision`.
-    pub fn follow(self, member: &Connection, revision: i64) -> Follower {
-        Follower { stream: Some(self), ..member.follow(revision, FirstEvent::Unknown) }
-    }
-
-    /// A member sets a watcher aside if it is not read, and a compaction then ends it.
-    async fn read_ahead(&mut self) -> Infallible {
-        let mut bytes = 0;
-        while bytes < EARLY_BYTES_MAX && matches!(self.ahead.back(), Some(Ok(_))) {
-            let received = self.watch.next().await;
-            if let Ok(response) = &received {
-                bytes += response.encoded_len() + size_of::<Received>();
-            }
-            self.ahead.push_back(received);
-        }
-        std::future::pending().await
-    }
-
-    async fn message(&mut self) -> Received {
-        match self.ahead.pop_front() {
-            Some(received) => received,
-            None => self.watch.next().await,
-        }
+        self.watch_as_copy(all).await
     }
 }
 
-// === impl Follower ===
+/// A member sets a watcher aside if it is not read, and a compaction then ends it.
+async fn read_ahead(watch: &mut Watch, ahead: &mut VecDeque<Received>) -> Infallible {
+    let mut bytes = 0;
+    while bytes < EARLY_BYTES_MAX && matches!(ahead.back(), Some(Ok(_))) {
+        let received = watch.next().await;
+        if let Ok(response) = &received {
+            bytes += response.encoded_len() + size_of::<Received>();
+        }
+        ahead.push_back(received);
+    }
+    std::future::pending().await
+}
 
 impl Follower {
     /// Waits for new events, and returns those that have arrived. It may be cancelled.
@@ -135,8 +116,9 @@ impl Follower {
         loop {
             while self.interruption.is_none()
                 && !self.events.is_full()
-                && let Some(stream) = &mut self.stream
-                && let Some(received) = stream.message().now_or_never()
+                && let Some(watch) = &mut self.watch
+                && let Some(received) =
+                    self.ahead.pop_front().or_else(|| watch.next().now_or_never())
             {
                 self.interruption = self.receive(received).err();
             }
@@ -163,23 +145,25 @@ impl Follower {
         if let Some(Interruption::Suspect(evidence)) = self.interruption {
             self.judge(evidence).await?;
         }
-        match (self.interruption.take(), &mut self.stream) {
+        match (self.interruption.take(), &mut self.watch) {
             (Some(Interruption::Failed(error)), _) => return Err(error),
-            (Some(Interruption::Suspect(_)), _) => self.stream = None,
-            (Some(Interruption::TooLarge), _) => {
-                self.has_fragments = true;
-                self.stream = None;
+            (Some(interruption), _) => {
+                self.has_fragments |= matches!(interruption, Interruption::TooLarge);
+                self.watch = None;
+                self.ahead.clear();
             }
-            (None, Some(stream)) => {
-                match tokio::time::timeout_at(self.heard + SILENCE_MAX, stream.message()).await {
+            (None, Some(_)) if let Some(received) = self.ahead.pop_front() => {
+                self.interruption = self.receive(received).err();
+            }
+            (None, Some(watch)) => {
+                match tokio::time::timeout_at(self.heard + SILENCE_MAX, watch.next()).await {
                     Ok(received) => self.interruption = self.receive(received).err(),
                     Err(_) => self.check_silence().await?,
                 }
             }
             (None, None) => {
                 let revision = self.events.resume();
-                let opened = Early::open(&self.connection, revision, self.has_fragments).await?;
-                self.stream = Some(opened);
+                self.watch = Some(self.connection.watch_all(revision, self.has_fragments).await?);
             }
         }
         Ok(())

@@ -162,12 +162,14 @@ async fn seed(
     let _copying = leader.copying.lock().await;
     let started = clock::now();
     leader.set_seeding(true);
-    let result = link.watch_during(seed::seed(leader, link)).await;
+    let result = link
+        .follow_copy(async { seed::seed(leader, link).await.map(|()| ((), leader.revision())) })
+        .await;
     leader.set_seeding(false);
     *due = Due::after(started.elapsed(), SEED_AGAIN);
-    let ((), watch) = result?;
+    let ((), follower) = result?;
     let _ = checked.set(());
-    Ok(watch.follow(link, leader.revision()))
+    Ok(follower)
 }
 
 /// Reads the source's position, and repeats its compaction.

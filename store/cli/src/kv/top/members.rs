@@ -30,12 +30,12 @@ struct Link {
 
 impl<'a> Members<'a> {
     pub(super) fn new(kv: &'a Kv, flags: &'a Top) -> Self {
-        Self { kv, flags, links: kv.target.flags.endpoints.iter().map(|_| None).collect() }
+        Self { kv, flags, links: kv.store.endpoints.iter().map(|_| None).collect() }
     }
 
     /// `None` if the store has no counters. It fails if no member answers.
     pub(super) async fn sample(&mut self) -> anyhow::Result<Option<Sample>> {
-        let (kv, flags, urls) = (self.kv, self.flags, &self.kv.target.flags.endpoints);
+        let (kv, flags, urls) = (self.kv, self.flags, &self.kv.store.endpoints);
         let asked = urls.iter().zip(&mut self.links).map(|(url, link)| async move {
             // Its member may have restarted.
             if let Some(old) = link
@@ -87,8 +87,7 @@ async fn ask(kv: &Kv, flags: &Top, link: &Link) -> anyhow::Result<Option<Traffic
     let request = TrafficRequest { grouping, duration_ms };
     let mut client =
         UsageClient::new(link.connection.channel()).max_decoding_message_size(usize::MAX);
-    let limit =
-        flags.interval.saturating_add(kv.target.flags.command_timeout.unwrap_or(flags.interval));
+    let limit = flags.interval.saturating_add(kv.store.command_timeout.unwrap_or(flags.interval));
     match link.connection.within(limit, client.traffic(request)).await {
         Err(error) if error.has_code(Code::Unimplemented) => Ok(None),
         answer => Ok(Some(answer?.into_inner())),
