@@ -141,10 +141,13 @@ impl Archiver {
         }
     }
 
-    /// Fails unless one endpoint admits it, and the destination can be listed and written.
+    /// Fails unless one endpoint admits it, and the destination can be listed and written. It also
+    /// recalls the members that the archive names.
     pub async fn check(&self) -> anyhow::Result<()> {
-        if let Some(tail) = self.files.find().await?.tail(&self.folder).await? {
-            self.recall_members(&tail.header);
+        let tail = self.files.find().await?.tail(&self.folder).await?;
+        // Others may be able to write there, and must not get a password by naming a member.
+        if self.source.flags().guards_password() {
+            self.source.recall(tail.and_then(|it| it.header.voters).unwrap_or_default());
         }
         self.source.choose(check_member).await?;
         self.source.rewind();
@@ -159,13 +162,6 @@ impl Archiver {
             () = self.keep_following(stop) => {}
             never = upkeep::run(self) => match never {},
             never = self.metrics.update(self.options.max_lag) => match never {},
-        }
-    }
-
-    /// Others may be able to write to the destination, and must not get a password by naming a member.
-    fn recall_members(&self, last: &Header) {
-        if self.source.flags().guards_password() {
-            self.source.recall(last.voters.clone().unwrap_or_default());
         }
     }
 
@@ -304,7 +300,8 @@ impl Archiver {
             let now = link.head().await?;
             memory.is_stranger = head.is_none() || resume::contradiction(&last, &now).is_some();
             ensure!(!memory.is_stranger, "another archiver writes another store's revisions there");
-            self.recall_members(&last);
+            // It may wait for longer than its endpoints last.
+            let _ = self.source.learn(link).await;
             if head.is_some_and(|it| it.revision <= last.revision) {
                 self.metrics.succeed(&last);
                 head = Some(now);
