@@ -7,7 +7,7 @@ use kijabi_common::clock;
 use kijabi_proto::etcdserverpb::alarm_request::AlarmAction;
 use kijabi_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use kijabi_proto::standby::{FenceRequest, FenceResponse, Promotion};
-use kijabi_store_client::{self as source, Client, Connection};
+use kijabi_store_client::{self as source, Connection};
 use tonic::Code;
 
 use crate::error::Error;
@@ -74,17 +74,12 @@ pub(crate) async fn flaw(
     })
 }
 
-/// The members of the source that were running when the promotion began.
-pub(crate) fn members(leader: &Leader, promotion: &Promotion) -> Client {
-    leader.source.at(promotion.running.clone())
-}
-
-/// Connects to one of the [`members`], and to the next one each time.
-pub(crate) async fn connect(leader: &Leader, members: &Client) -> Result<Connection, Error> {
+/// Connects to any of these members of the source.
+pub(crate) async fn connect(leader: &Leader, urls: Vec<String>) -> Result<Connection, Error> {
     let is_source = |link: Connection| async move {
         leader.check_cluster(&link.url, link.cluster_id().await?).map(|()| link)
     };
-    Ok(members.choose(is_source).await?)
+    Ok(leader.source.at(urls).choose(is_source).await?)
 }
 
 /// Both changes may be repeated. Of a Kijabi, only the leader takes them.
@@ -94,12 +89,14 @@ async fn change(
     lift: bool,
 ) -> Result<(Connection, Option<FenceResponse>), Error> {
     let token = promotion.token;
-    let members = members(leader, promotion);
+    let all = || leader.source.at(promotion.running.clone()).urls();
     let started = clock::now();
-    let mut untried = 1..promotion.running.len();
+    let mut untried = all();
     loop {
         let changing = async {
-            let link = connect(leader, &members).await?;
+            let link = connect(leader, untried.clone()).await?;
+            // Otherwise a quick follower would always be chosen before a busy leader.
+            untried.retain(|url| *url != link.url);
             let told = if promotion.is_etcd {
                 let action = if lift { AlarmAction::Deactivate } else { AlarmAction::Activate };
                 alarm(&link, action, token).await.map(|_| None)?
@@ -112,8 +109,11 @@ async fn change(
             Err(Error::Source(error)) if error.has_code(Code::FailedPrecondition) => {
                 return Err(error.into());
             }
-            Err(Error::Source(_)) if untried.next().is_some() => {}
-            Err(_) if started.elapsed() < PATIENCE => tokio::time::sleep(RETRY_PAUSE).await,
+            Err(Error::Source(_)) if !untried.is_empty() => {}
+            Err(_) if started.elapsed() < PATIENCE => {
+                untried = all();
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
             changed => return changed,
         }
     }

@@ -151,7 +151,7 @@ impl<'a> Promoter<'a> {
         link: &mut Option<Connection>,
     ) -> Result<(), Error> {
         if link.is_none() {
-            *link = fence::connect(self.leader, &fence::members(self.leader, promotion)).await.ok();
+            *link = fence::connect(self.leader, promotion.running.clone()).await.ok();
         }
         let Some(connected) = link else { return Ok(()) };
         match fence::flaw(connected, promotion).await {
