@@ -20,3 +20,4 @@ pub mod supervisor;
 pub mod table;
 #[cfg(feature = "runtime")]
 pub mod tasks;
+pub mod terminal;

@@ -8,7 +8,8 @@ use std::ops::RangeInclusive;
 use bytes::{Buf as _, Bytes};
 use kijabi_machine::Row;
 use kijabi_proto::mvccpb::Event;
-use kijabi_proto::standby::Lease;
+use kijabi_proto::standby::{Lease, Voters};
+use kijabi_store_client::Seen;
 use prost::Message;
 use ring::digest::{Context, SHA256, digest};
 
@@ -84,6 +85,9 @@ pub(crate) struct Header {
     /// A hash of its writer's host and endpoints. The same one means the same source.
     #[prost(fixed64, tag = "24")]
     pub(crate) writer: u64,
+    /// The members that its writer can turn to when its endpoints fail.
+    #[prost(message, optional, tag = "27")]
+    pub(crate) voters: Option<Voters>,
 
     #[prost(fixed64, tag = "14")]
     pub(crate) cluster_id: u64,
@@ -120,6 +124,11 @@ impl Header {
     pub(crate) fn window(&self) -> std::time::Duration {
         const DEFAULT_MS: u64 = 72 * 3_600_000;
         std::time::Duration::from_millis(if self.keep_ms == 0 { DEFAULT_MS } else { self.keep_ms })
+    }
+
+    /// How far the source had got. A later read of it must not be behind that.
+    pub(crate) fn seen(&self) -> Seen {
+        Seen { cluster_id: self.cluster_id, revision: self.revision, raft_index: self.raft_index }
     }
 
     /// Dates it. Time in which no archiver ran is not archived, nor is a jump of the clock.

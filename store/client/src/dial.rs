@@ -5,23 +5,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{HeaderValue, Uri};
+use http::Uri;
 use hyper_util::rt::TokioIo;
 use kijabi_net::gather::Gather;
 use kijabi_net::tls::{self, Identity, Trust};
+use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 use tokio_rustls::TlsConnector;
-use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt as _;
-use tower::util::BoxService;
 
-use crate::error::{Error, root_cause};
-
-/// The keepalive period and timeout together bound how long a stream waits on a hung member.
-pub(crate) const KEEPALIVE_PERIOD: Duration = Duration::from_secs(10);
-pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+use crate::error::Error;
 
 /// PEM files for `https://` endpoints. They are read for each connection, so they can be rotated.
 #[derive(Clone, Debug, Default)]
@@ -35,31 +30,16 @@ pub struct TlsFiles {
 }
 
 impl TlsFiles {
-    /// `address` as a URL. Without a scheme it is `https` if any file is given, as in etcdctl.
-    pub fn url(&self, address: &str) -> String {
-        with_scheme(address, self.ca_file.is_some() || self.identity_files.is_some())
-    }
-
-    fn connector(&self) -> Result<TlsConnector, tls::Error> {
+    /// Reads the files.
+    pub fn config(&self) -> Result<ClientConfig, tls::Error> {
         let files = self.identity_files.as_ref();
         let identity = files.map(|(cert, key)| Identity::from_files(cert, key)).transpose()?;
-        let config = match &self.ca_file {
+        match &self.ca_file {
             _ if self.skips_verification => tls::client(Trust::Anyone, identity, tls::HTTP2),
             Some(path) => tls::client(Trust::Bundle(&tls::read(path)?), identity, tls::HTTP2)
                 .map_err(|error| error.in_file(path)),
             None => tls::client(Trust::System, identity, tls::HTTP2),
-        };
-        Ok(Arc::new(config?).into())
-    }
-}
-
-pub(crate) fn with_scheme(address: &str, is_secure: bool) -> String {
-    if address.contains("://") || address.starts_with("unix:") {
-        address.to_owned()
-    } else if is_secure {
-        format!("https://{address}")
-    } else {
-        format!("http://{address}")
+        }
     }
 }
 
@@ -73,39 +53,24 @@ enum Target {
     Tcp(Uri, Option<TlsFiles>),
 }
 
-/// A member's address and the dial timeout.
-#[derive(Clone, Debug)]
-pub(crate) struct DialConfig {
+/// Dials one member.
+#[derive(Debug)]
+pub(crate) struct Dialer {
     target: Target,
     /// The scheme and authority of its requests.
-    origin: Uri,
+    pub(crate) origin: Uri,
     timeout: Duration,
 }
 
-/// Dials one member. Its channels coalesce the frames of concurrent requests into one write.
-#[derive(Debug)]
-pub struct Dialer {
-    url: String,
-    endpoint: Endpoint,
-    pub(crate) dial_config: DialConfig,
-    pub(crate) user_agent: HeaderValue,
-}
-
 impl Dialer {
-    /// Checks the URL and the TLS files. `timeout` covers connecting and the TLS handshake.
-    pub fn new(
-        url: &str,
-        tls: &TlsFiles,
-        timeout: Duration,
-        user_agent: &'static str,
-    ) -> Result<Self, Error> {
+    pub(crate) fn new(url: &str, tls: &TlsFiles, timeout: Duration) -> Result<Self, Error> {
         let uri = || url.parse::<Uri>().map_err(Error::settings);
         let target = if let Some(path) = url.strip_prefix("unix://").or(url.strip_prefix("unix:")) {
             Target::Unix(path.into())
         } else if url.starts_with("http://") {
             Target::Tcp(uri()?, None)
         } else if url.starts_with("https://") {
-            tls.connector().map_err(Error::settings)?;
+            tls.config().map_err(Error::settings)?;
             Target::Tcp(uri()?, Some(tls.clone()))
         } else {
             return Err(Error::Settings("must start with http://, https:// or unix://".to_owned()));
@@ -114,46 +79,13 @@ impl Dialer {
             Target::Tcp(uri, _) => uri.clone(),
             Target::Unix(_) => Uri::from_static("http://localhost"),
         };
-        // tonic sees a plain connection and never dials this address.
-        let endpoint = Endpoint::from_static("http://localhost")
-            .origin(origin.clone())
-            .http2_keep_alive_interval(KEEPALIVE_PERIOD)
-            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-            .user_agent(user_agent)
-            .map_err(Error::settings)?;
-        let user_agent = user_agent.parse().map_err(Error::settings)?;
-        let dial_config = DialConfig { target, origin, timeout };
-        Ok(Self { url: url.to_owned(), endpoint, dial_config, user_agent })
+        Ok(Self { target, origin, timeout })
     }
 
-    /// A channel that connects on first use.
-    pub fn lazy(self) -> Channel {
-        self.endpoint.connect_with_connector_lazy(self.dial_config.connector())
-    }
-
-    /// Connects now and returns the channel.
-    pub async fn connect(self) -> Result<Channel, Error> {
-        let connecting = self.endpoint.connect_with_connector(self.dial_config.connector());
-        connecting.await.map_err(|error| Error::failed(&self.url, root_cause(&error)))
-    }
-}
-
-type Dialed = TokioIo<Gather<Box<dyn Stream>>>;
-
-impl DialConfig {
-    pub(crate) fn origin(&self) -> Uri {
-        self.origin.clone()
-    }
-
-    fn connector(self) -> BoxService<Uri, Dialed, io::Error> {
-        BoxService::new(tower::service_fn(move |_: Uri| self.clone().dial()))
-    }
-
-    /// Applies the timeout here, because tonic's own would not yield a `ConnectError`, which shows
-    /// that nothing was sent.
-    pub(crate) async fn dial(self) -> io::Result<Dialed> {
-        let stream = tokio::time::timeout(self.timeout, open(self.target, self.timeout)).await??;
-        Ok(TokioIo::new(Gather::always(stream)))
+    /// The stream coalesces the frames of concurrent requests into one write.
+    pub(crate) async fn dial(&self) -> io::Result<TokioIo<Gather<Box<dyn Stream>>>> {
+        let opening = open(self.target.clone(), self.timeout);
+        Ok(TokioIo::new(Gather::always(tokio::time::timeout(self.timeout, opening).await??)))
     }
 }
 
@@ -167,6 +99,6 @@ async fn open(target: Target, timeout: Duration) -> io::Result<Box<dyn Stream>> 
     let socket = socket.map_err(io::Error::other)?.into_inner();
     let Some(tls) = tls else { return Ok(Box::new(socket)) };
     let name = ServerName::try_from(host).map_err(io::Error::other)?;
-    let connector = tls.connector().map_err(io::Error::other)?;
+    let connector = TlsConnector::from(Arc::new(tls.config().map_err(io::Error::other)?));
     Ok(Box::new(connector.connect(name, socket).await?))
 }

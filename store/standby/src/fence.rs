@@ -74,20 +74,12 @@ pub(crate) async fn flaw(
     })
 }
 
-/// Connects to any member of the source.
-pub(crate) async fn connect(leader: &Leader, promotion: &Promotion) -> Option<Connection> {
-    for url in &promotion.running {
-        if let Ok(link) = connect_to(leader, url).await {
-            return Some(link);
-        }
-    }
-    None
-}
-
-async fn connect_to(leader: &Leader, url: &str) -> Result<Connection, Error> {
-    let link = leader.source.connect(url).await?;
-    leader.check_cluster(url, link.status().await?.header.unwrap_or_default().cluster_id)?;
-    Ok(link)
+/// Connects to any of these members of the source.
+pub(crate) async fn connect(leader: &Leader, urls: Vec<String>) -> Result<Connection, Error> {
+    let is_source = |link: Connection| async move {
+        leader.check_cluster(&link.url, link.cluster_id().await?).map(|()| link)
+    };
+    Ok(leader.source.at(urls).choose(is_source).await?)
 }
 
 /// Both changes may be repeated. Of a Kijabi, only the leader takes them.
@@ -96,31 +88,35 @@ async fn change(
     promotion: &Promotion,
     lift: bool,
 ) -> Result<(Connection, Option<FenceResponse>), Error> {
-    let (token, started) = (promotion.token, clock::now());
-    let mut failure = Error::Transient("the source has no member".into());
-    while started.elapsed() < PATIENCE {
-        for url in &promotion.running {
-            let changing = async {
-                let link = connect_to(leader, url).await?;
-                let told = if promotion.is_etcd {
-                    let action = if lift { AlarmAction::Deactivate } else { AlarmAction::Activate };
-                    alarm(&link, action, token).await.map(|_| None)?
-                } else {
-                    Some(link.call(link.standby().fence(FenceRequest { token, lift })).await?)
-                };
-                Ok((link, told))
+    let token = promotion.token;
+    let all = || leader.source.at(promotion.running.clone()).urls();
+    let started = clock::now();
+    let mut untried = all();
+    loop {
+        let changing = async {
+            let link = connect(leader, untried.clone()).await?;
+            // Otherwise a quick follower would always be chosen before a busy leader.
+            untried.retain(|url| *url != link.url);
+            let told = if promotion.is_etcd {
+                let action = if lift { AlarmAction::Deactivate } else { AlarmAction::Activate };
+                alarm(&link, action, token).await.map(|_| None)?
+            } else {
+                Some(link.call(link.standby().fence(FenceRequest { token, lift })).await?)
             };
-            match changing.await {
-                Err(Error::Source(error)) if error.has_code(Code::FailedPrecondition) => {
-                    return Err(error.into());
-                }
-                Err(error) => failure = error,
-                changed => return changed,
+            Ok((link, told))
+        };
+        match changing.await {
+            Err(Error::Source(error)) if error.has_code(Code::FailedPrecondition) => {
+                return Err(error.into());
             }
+            Err(Error::Source(_)) if !untried.is_empty() => {}
+            Err(_) if started.elapsed() < PATIENCE => {
+                untried = all();
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            changed => return changed,
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
     }
-    Err(failure)
 }
 
 /// Sets or lifts a `CORRUPT` alarm, or lists the alarms of all kinds.

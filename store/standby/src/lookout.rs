@@ -4,12 +4,10 @@
 
 use std::time::Duration;
 
-use futures::future::select_ok;
 use kijabi_proto::standby::Role;
 use kijabi_server::standby::{Demands, Replica};
-use kijabi_store_client::{self as source, Client, Connection};
+use kijabi_store_client::{self as source, Client, Connection, Failures};
 
-use crate::source::DIAL_TIMEOUT;
 use crate::{listeners, notes};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -17,7 +15,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Looks once, before the member serves. The source may have changed while it was down.
 pub(crate) async fn before_serving(replica: &Replica, source: &Client) {
     replica.set_seen_demands(Demands { certificate: listeners::is_guarded(source), login: false });
-    let _ = tokio::time::timeout(DIAL_TIMEOUT, look(replica, source, &mut None)).await;
+    let _ =
+        tokio::time::timeout(source.flags().dial_timeout(), look(replica, source, &mut None)).await;
 }
 
 /// Never returns.
@@ -55,24 +54,17 @@ async fn ask(
     replica: &Replica,
     source: &Client,
     known: Option<Connection>,
-) -> Result<Option<Connection>, source::Error> {
+) -> Result<Option<Connection>, Failures> {
     if let Some(link) = known
         && let Ok(open) = open_revision(source, &link).await
     {
         return Ok(open.map(|_| link));
     }
-    let unnamed = notes::unnamed_members(replica, source).await;
-    let named = source.urls();
-    let mut asking = Vec::new();
-    for url in named.iter().chain(&unnamed) {
-        asking.push(Box::pin(ask_at(source, url)));
-    }
-    select_ok(asking).await.map(|(open, _others)| open)
-}
-
-async fn ask_at(source: &Client, url: &str) -> Result<Option<Connection>, source::Error> {
-    let link = source.dial(url).await?;
-    Ok(open_revision(source, &link).await?.map(|_| link))
+    let urls = [source.urls(), notes::unnamed_members(replica, source).await].concat();
+    let is_open = |link: Connection| async move {
+        open_revision(source, &link).await.map(|open| open.map(|_| link))
+    };
+    source.at(urls).anonymous().choose(is_open).await
 }
 
 /// The revision of a member of the source, if that had auth disabled at or after it.

@@ -141,11 +141,16 @@ impl Archiver {
         }
     }
 
-    /// Fails unless one endpoint admits it, and the destination can be listed and written.
+    /// Fails unless one endpoint admits it, and the destination can be listed and written. It also
+    /// recalls the members that the archive names.
     pub async fn check(&self) -> anyhow::Result<()> {
-        // A client of its own, or archiving would begin with the endpoint after the one that passes.
-        self.source.at(self.source.urls()).choose(check_member).await?;
-        self.files.find().await?.tail(&self.folder).await?;
+        let tail = self.files.find().await?.tail(&self.folder).await?;
+        // Others may be able to write there, and must not get a password by naming a member.
+        if self.source.flags().guards_password() {
+            self.source.recall(tail.and_then(|it| it.header.voters).unwrap_or_default());
+        }
+        self.source.choose(check_member).await?;
+        self.source.rewind();
         probe(&self.folder).await?;
         snapshot::work_file(&self.options.work_dir).map(drop)
     }
@@ -295,6 +300,8 @@ impl Archiver {
             let now = link.head().await?;
             memory.is_stranger = head.is_none() || resume::contradiction(&last, &now).is_some();
             ensure!(!memory.is_stranger, "another archiver writes another store's revisions there");
+            // It may wait for longer than its endpoints last.
+            let _ = self.source.learn(link).await;
             if head.is_some_and(|it| it.revision <= last.revision) {
                 self.metrics.succeed(&last);
                 head = Some(now);
@@ -329,11 +336,11 @@ impl Archiver {
             let time_ms = taken.mark.answered_ms;
             let name = Snapshot { sequence, time_ms, revision, timeline, chain, auth };
             self.files.upload(name, taken.packed).await?;
-            anyhow::Ok(header)
+            anyhow::Ok((header, revision))
         };
-        let begun = link.watch_during(begun).await;
+        let begun = link.follow_copy(begun).await;
         memory.next_snapshot = clock::now() + memory.snapshots.failed().max(started.elapsed());
-        let (mut header, watch) = begun?;
+        let (mut header, revisions) = begun?;
         if header.reason.is_empty() && memory.quiet_at.is_some() {
             header.reason = "the earlier files have disappeared".into();
             self.metrics.set_lost(true);
@@ -345,7 +352,6 @@ impl Archiver {
             self.metrics.note_gap();
             tracing::warn!(timeline, revision, reason, "the archive begins again with a snapshot");
         }
-        let revisions = watch.follow(link, header.revision);
         Ok(Some((Draft::new(header), revisions)))
     }
 }

@@ -8,8 +8,10 @@ mod watch;
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::time::Duration;
 
 use futures::FutureExt as _;
+use kijabi_common::clock::{self, Instant};
 use kijabi_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use prost::Message as _;
 use tonic::{Code, Status};
@@ -23,24 +25,26 @@ use crate::error::{Discontinuity, Error};
 
 /// What is read while a snapshot is copied. Beyond it, the member's own buffers must do.
 const EARLY_BYTES_MAX: usize = 64 << 20;
+/// How long a watch may be silent about revisions that the member is known to have.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-type Received = Result<Option<WatchResponse>, Status>;
+type Received = Result<WatchResponse, Error>;
 
 /// Every revision after a copy's last one, from one member.
 pub struct Follower {
     connection: Connection,
     /// `None` until it is opened, or opened again.
-    stream: Option<Early>,
+    watch: Option<Watch>,
+    /// What was read from the watch while a snapshot was copied.
+    ahead: VecDeque<Received>,
     has_fragments: bool,
     events: Events,
     /// Dealt with once the whole revisions before it have been taken.
     interruption: Option<Interruption>,
-}
-
-/// A watch that was opened before a snapshot, so that no compaction can take what follows that.
-pub struct Early {
-    watch: Watch,
-    ahead: VecDeque<Received>,
+    /// When the watch last spoke, or the member was asked for its revision instead.
+    heard: Instant,
+    /// Whether the member then had revisions that the watch has not sent.
+    is_behind: bool,
 }
 
 enum Interruption {
@@ -55,66 +59,53 @@ impl Connection {
     pub fn follow(&self, revision: i64, first: FirstEvent) -> Follower {
         Follower {
             connection: self.clone(),
-            stream: None,
+            watch: None,
+            ahead: VecDeque::new(),
             has_fragments: false,
             events: Events::after(revision, first),
             interruption: None,
+            heard: clock::now(),
+            is_behind: false,
         }
     }
 
-    /// Runs `copy`, which takes a snapshot of this member, with a watch that began before it.
-    pub async fn watch_during<T, E: From<Error>>(
+    /// Runs `copy`, which takes a snapshot of this member and returns its revision too, and follows
+    /// from there. The watch begins first, so that no compaction can take what follows the snapshot.
+    pub async fn follow_copy<T, E: From<Error>>(
         &self,
-        copy: impl Future<Output = Result<T, E>>,
-    ) -> Result<(T, Early), E> {
+        copy: impl Future<Output = Result<(T, i64), E>>,
+    ) -> Result<(T, Follower), E> {
         // From the present: a watcher that has to catch up can lose the race with a compaction.
-        let mut early = Early::open(self, 0, false).await?;
-        let created = self.within(self.timeout, early.watch.message()).await?;
-        early.ahead.push_back(Ok(created));
-        let copied = tokio::select! {
+        let mut watch = self.watch_all(0, false).await?;
+        let created = self.in_time(self.timeout, watch.next()).await??;
+        let mut ahead = VecDeque::from([Ok(created)]);
+        let (copied, revision) = tokio::select! {
             copied = copy => copied?,
-            never = early.read_ahead() => match never {},
+            never = read_ahead(&mut watch, &mut ahead) => match never {},
         };
-        Ok((copied, early))
+        let follower = self.follow(revision, FirstEvent::Unknown);
+        Ok((copied, Follower { watch: Some(watch), ahead, ..follower }))
     }
-}
 
-// === impl Early ===
-
-impl Early {
-    async fn open(member: &Connection, start_revision: i64, fragment: bool) -> Result<Self, Error> {
+    async fn watch_all(&self, start_revision: i64, fragment: bool) -> Result<Watch, Error> {
         let all =
             WatchCreateRequest { range_end: ALL, start_revision, fragment, ..Default::default() };
-        Ok(Self { watch: member.watch(all).await?, ahead: VecDeque::new() })
-    }
-
-    /// Follows from the end of the snapshot, which `member` took at `revision`.
-    pub fn follow(self, member: &Connection, revision: i64) -> Follower {
-        Follower { stream: Some(self), ..member.follow(revision, FirstEvent::Unknown) }
-    }
-
-    /// A member sets a watcher aside if it is not read, and a compaction then ends it.
-    async fn read_ahead(&mut self) -> Infallible {
-        let mut bytes = 0;
-        while bytes < EARLY_BYTES_MAX && matches!(self.ahead.back(), Some(Ok(Some(_)))) {
-            let received = self.watch.message().await;
-            if let Ok(Some(response)) = &received {
-                bytes += response.encoded_len() + size_of::<Received>();
-            }
-            self.ahead.push_back(received);
-        }
-        std::future::pending().await
-    }
-
-    async fn message(&mut self) -> Received {
-        match self.ahead.pop_front() {
-            Some(received) => received,
-            None => self.watch.message().await,
-        }
+        self.watch_as_copy(all).await
     }
 }
 
-// === impl Follower ===
+/// A member sets a watcher aside if it is not read, and a compaction then ends it.
+async fn read_ahead(watch: &mut Watch, ahead: &mut VecDeque<Received>) -> Infallible {
+    let mut bytes = 0;
+    while bytes < EARLY_BYTES_MAX && matches!(ahead.back(), Some(Ok(_))) {
+        let received = watch.next().await;
+        if let Ok(response) = &received {
+            bytes += response.encoded_len() + size_of::<Received>();
+        }
+        ahead.push_back(received);
+    }
+    std::future::pending().await
+}
 
 impl Follower {
     /// Waits for new events, and returns those that have arrived. It may be cancelled.
@@ -125,8 +116,9 @@ impl Follower {
         loop {
             while self.interruption.is_none()
                 && !self.events.is_full()
-                && let Some(stream) = &mut self.stream
-                && let Some(received) = stream.message().now_or_never()
+                && let Some(watch) = &mut self.watch
+                && let Some(received) =
+                    self.ahead.pop_front().or_else(|| watch.next().now_or_never())
             {
                 self.interruption = self.receive(received).err();
             }
@@ -153,23 +145,38 @@ impl Follower {
         if let Some(Interruption::Suspect(evidence)) = self.interruption {
             self.judge(evidence).await?;
         }
-        match (self.interruption.take(), &mut self.stream) {
+        match (self.interruption.take(), &mut self.watch) {
             (Some(Interruption::Failed(error)), _) => return Err(error),
-            (Some(Interruption::Suspect(_)), _) => self.stream = None,
-            (Some(Interruption::TooLarge), _) => {
-                self.has_fragments = true;
-                self.stream = None;
+            (Some(interruption), _) => {
+                self.has_fragments |= matches!(interruption, Interruption::TooLarge);
+                self.watch = None;
+                self.ahead.clear();
             }
-            (None, Some(stream)) => {
-                let received = stream.message().await;
+            (None, Some(_)) if let Some(received) = self.ahead.pop_front() => {
                 self.interruption = self.receive(received).err();
+            }
+            (None, Some(watch)) => {
+                match tokio::time::timeout_at(self.heard + SILENCE_MAX, watch.next()).await {
+                    Ok(received) => self.interruption = self.receive(received).err(),
+                    Err(_) => self.check_silence().await?,
+                }
             }
             (None, None) => {
                 let revision = self.events.resume();
-                let opened = Early::open(&self.connection, revision, self.has_fragments).await?;
-                self.stream = Some(opened);
+                self.watch = Some(self.connection.watch_all(revision, self.has_fragments).await?);
             }
         }
+        Ok(())
+    }
+
+    /// Fails if the watch has kept back revisions since the last check.
+    async fn check_silence(&mut self) -> Result<(), Error> {
+        if self.is_behind {
+            return Err(Error::failed(&self.connection.url, "its watch is silent"));
+        }
+        self.heard = clock::now();
+        let revision = self.connection.status().await?.header.unwrap_or_default().revision;
+        self.is_behind = self.events.lacks(revision);
         Ok(())
     }
 
@@ -189,24 +196,22 @@ impl Follower {
     }
 
     fn receive(&mut self, received: Received) -> Result<(), Interruption> {
-        let url = &self.connection.url;
+        self.heard = clock::now();
+        self.is_behind = false;
         let error = match received {
-            Ok(Some(response)) if response.compact_revision > 0 => Error::Compacted,
-            Ok(Some(response)) if response.canceled => {
-                Error::of(url, &Status::unknown(response.cancel_reason))
+            Ok(response) if response.compact_revision > 0 => Error::Compacted,
+            Ok(response) if response.canceled => {
+                Error::of(&self.connection.url, &Status::unknown(response.cancel_reason))
             }
-            Ok(Some(response)) => {
-                return self.events.receive(response).map_err(Interruption::Suspect);
-            }
-            Ok(None) => Error::failed(url, "the watch has ended"),
-            Err(status)
-                if status.code() == Code::OutOfRange
+            Ok(response) => return self.events.receive(response).map_err(Interruption::Suspect),
+            Err(error)
+                if error.has_code(Code::OutOfRange)
                     && !self.has_fragments
                     && !self.events.is_open() =>
             {
                 return Err(Interruption::TooLarge);
             }
-            Err(status) => Error::of(url, &status),
+            Err(error) => error,
         };
         Err(Interruption::Failed(error))
     }

@@ -1,6 +1,7 @@
 //! Backup and restore: `kijabi backup`, `import` and `export`, and the file that the `Snapshot` RPC
 //! sends.
 
+pub mod bump;
 pub(crate) mod etcd_data;
 pub(crate) mod etcd_members;
 mod export;
