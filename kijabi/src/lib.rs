@@ -9,6 +9,7 @@ mod commands;
 mod container_image;
 mod demo;
 mod image;
+mod kubeconfig;
 mod machine;
 mod migrate;
 mod operate;

@@ -4,12 +4,13 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use kijabi_agent::node::settings::Settings;
+use kijabi_common::terminal::say;
 use kijabi_common::{config_text, spelling};
 use serde_json::{Map, Value};
 
 use super::kube;
 use crate::machine::components::{Components, Controllers};
-use crate::process::{component, say};
+use crate::process::component;
 
 #[derive(Clone, Copy)]
 enum Form {

@@ -141,7 +141,7 @@ impl Machine {
     /// Validates the components' flags, and warns of those that have no effect.
     pub(crate) fn resolve(&mut self) -> anyhow::Result<()> {
         for (name, part) in self.disabled.misspelt() {
-            crate::process::say(format_args!(
+            kijabi_common::terminal::say(format_args!(
                 "[WARNING] --disable {name} is taken as the name of a manifest (did you mean {part}?)"
             ));
         }

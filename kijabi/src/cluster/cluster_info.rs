@@ -114,7 +114,7 @@ pub(crate) async fn forget_machines(client: &Client, peer_urls: &[String], stays
     let former: Vec<_> =
         peers.map(|peer: SocketAddr| SocketAddr::new(peer.ip(), stays.port())).collect();
     if let Err(error) = update_address(client, &former, stays).await {
-        crate::process::say(format_args!(
+        kijabi_common::terminal::say(format_args!(
             "cluster-info may still name a machine that has left: {error:#}"
         ));
     }

@@ -38,7 +38,7 @@ impl Handover {
         for name in cluster.values.keys().chain(self.values.keys()).collect::<BTreeSet<_>>() {
             let (own, usual) = (show(get(&self.values, name)), show(get(&cluster.values, name)));
             if own != usual && name != table::SCHEDULER {
-                crate::process::say(format_args!(
+                kijabi_common::terminal::say(format_args!(
                     "[WARNING] {name} is {own} on the machine that has saved the settings, but {usual} for the cluster"
                 ));
             }

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::timeout;
 
+use crate::kubeconfig;
 use crate::machine::applied::Applied;
 use crate::machine::components::SCHEDULER_FILE;
 use crate::machine::configuration::Configuration;
@@ -26,7 +27,6 @@ use crate::machine::settings::{Cluster, Settings};
 use crate::machine::table::{self, BACKUP, ENCRYPTION, SCHEDULER};
 use crate::machine::values::{self, Values, items, show};
 use crate::machine::{api, layout, public};
-use crate::process::component;
 
 const PATH: &str = "/kijabi/report";
 /// The maximum request size. A response may be twice its request's size, plus `SLACK_BYTES`.
@@ -182,7 +182,7 @@ pub(crate) async fn ask(
     let asked = async {
         let address = reachability::agent(node).await.context("its Node has no address")?;
         let kubeconfig = std::fs::read_to_string(data.join(layout::ADMIN_KUBECONFIG))?;
-        let mut config = component::config(&kubeconfig, Some(address)).await?;
+        let mut config = kubeconfig::config(&kubeconfig, Some(address)).await?;
         config.tls_server_name = Some(node.name_any());
         (config.connect_timeout, config.default_retry) = (Some(CONNECT_TIMEOUT), false);
         let request = serde_json::to_vec(targets)?;

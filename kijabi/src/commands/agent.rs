@@ -10,12 +10,13 @@ use kijabi_common::metrics::Component;
 use kijabi_common::tasks::Shutdown;
 
 use crate::cli;
+use crate::kubeconfig;
 use crate::process::component;
 use crate::run::assembly::Assembly;
 
 /// Runs the agent, or simulated nodes if `--hollow` asks for them.
 pub(crate) async fn agent(args: cli::Agent, shutdown: Shutdown) -> anyhow::Result<()> {
-    let client = component::client_of_file(&args.kubeconfig, Some(Component::Kubelet)).await?;
+    let client = kubeconfig::client_of_file(&args.kubeconfig, Some(Component::Kubelet)).await?;
     if args.hollow > 0 {
         let mut config = hollow::Config::new(client, args.hollow);
         config.prefix = args.hollow_prefix;

@@ -28,7 +28,9 @@ pub(super) fn run(command: Backup) -> anyhow::Result<()> {
         Backup::Deletions(args) => store::archive::deletions(&args),
         Backup::Drop(args) => store::archive::drop_timeline(&args),
         Backup::Hash(args) => store::hash(args),
-        Backup::Cluster(args) => component::run(|stop| cluster::backup(args, stop)),
+        Backup::Cluster(args) => {
+            component::run(|stop| cluster::backup(&args.data.data_dir, &args.file, stop))
+        }
         Backup::Drill(args) => component::run(|stop| operate::drill(args, stop)),
         Backup::Unschedule(args) => component::run(|_| cluster::shared::unschedule(&args.data_dir)),
     }

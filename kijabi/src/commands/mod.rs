@@ -16,6 +16,7 @@ use kijabi_client::election::Pace;
 use kijabi_common::metrics::Component;
 
 use crate::cli::{Cli, Command};
+use crate::kubeconfig;
 use crate::machine::layout;
 use crate::process::{component, logging};
 use crate::run::assembly::Assembly;
@@ -74,11 +75,14 @@ fn run_with_log(command: Command) -> anyhow::Result<()> {
         Command::Upgrade(args) => {
             component::run(|stop| process::interruptible(stop, operate::upgrade(args)))
         }
-        Command::UpgradeGuard(args) => component::run(|_| program::guard::run(args)),
+        Command::UpgradeGuard(args) => {
+            let timeout = std::time::Duration::from_secs(args.seconds);
+            component::run(|_| program::guard::run(&args.data.data_dir, args.pid, timeout))
+        }
         Command::UpgradeTask(args) => component::run(|stop| operate::upgrade_task(args, stop)),
         Command::ProgramVersions => program::print_versions(),
         Command::Version => {
-            process::say(format_args!("kijabi {}", process::version()));
+            kijabi_common::terminal::say(format_args!("kijabi {}", process::version()));
             Ok(())
         }
         Command::Token(args) => component::run(|_| setup::token(args)),
@@ -142,9 +146,9 @@ async fn scheduler(
     let kubeconfig = args.kubeconfig.as_ref().or(config.kubeconfig.as_ref());
     let kubeconfig =
         kubeconfig.context("neither --kubeconfig nor clientConnection.kubeconfig is set")?;
-    let client = component::client_of_file(kubeconfig, Some(Component::Scheduler)).await?;
+    let client = kubeconfig::client_of_file(kubeconfig, Some(Component::Scheduler)).await?;
     let text = kijabi_common::config_text::read(kubeconfig)?;
-    let anonymous = component::anonymous_config(&text, None).await?;
+    let anonymous = kubeconfig::anonymous_config(&text, None).await?;
     args.serving.start(serving::SCHEDULER, anonymous, &shutdown).await?;
     let options = kijabi_scheduler::Options {
         client,
@@ -159,7 +163,7 @@ async fn ingress(
     args: cli::Ingress,
     shutdown: kijabi_common::tasks::Shutdown,
 ) -> anyhow::Result<()> {
-    let client = component::client_of_file(&args.kubeconfig, None).await?;
+    let client = kubeconfig::client_of_file(&args.kubeconfig, None).await?;
     let ports = (args.ports.0, args.ports.1);
     let options = kijabi_ingress::Options { client, address: args.address, ports, domain: None };
     Assembly::alone(shutdown, |it| it.start_ingress(options)).await
@@ -171,12 +175,12 @@ async fn bench_dns(
 ) -> anyhow::Result<()> {
     use kijabi_common::ip::Family;
 
-    let client = component::client_of_file(&args.kubeconfig, None).await?;
+    let client = kubeconfig::client_of_file(&args.kubeconfig, None).await?;
     let directory = kijabi_network::services::Directory::new();
     directory.follow(&client, &shutdown);
     let id = format!("{:08x}", std::process::id());
     let sockets = kijabi_network::dns::Sockets::open(Family::V4, &id, None)?;
-    process::say(format_args!("port {}", sockets.port));
+    kijabi_common::terminal::say(format_args!("port {}", sockets.port));
     sockets.serve(Family::V4.localhost(), None, client, "cluster.local", directory, &shutdown);
     shutdown.wait().await;
     Ok(())
@@ -186,11 +190,11 @@ async fn controllers(
     args: cli::ControllerManager,
     shutdown: kijabi_common::tasks::Shutdown,
 ) -> anyhow::Result<()> {
-    let client = component::client_of_file(&args.kubeconfig, Some(Component::Controllers)).await?;
+    let client = kubeconfig::client_of_file(&args.kubeconfig, Some(Component::Controllers)).await?;
     let kubeconfig = kijabi_common::config_text::read(&args.kubeconfig)?;
-    let anonymous = component::anonymous_config(&kubeconfig, None).await?;
+    let anonymous = kubeconfig::anonymous_config(&kubeconfig, None).await?;
     args.serving.start(serving::CONTROLLERS, anonymous.clone(), &shutdown).await?;
-    let anonymous = component::connect(anonymous, Some(Component::Controllers))?;
+    let anonymous = kubeconfig::connect(anonymous, Some(Component::Controllers))?;
     let root_ca_pem = root_ca(args.root_ca_file.as_deref(), &args.kubeconfig)?;
     let files = args.cluster_signing_cert_file.zip(args.cluster_signing_key_file);
     let cluster_signing = files.map(|(cert_file, key_file)| kijabi_controllers::ClusterSigning {

@@ -18,7 +18,6 @@ use kube::config::AuthInfo;
 
 use super::settings::Settings;
 use super::{layout, pem, service};
-use crate::process::component;
 
 /// How long the roles may take to come up.
 const READY_TIMEOUT: Duration = Duration::from_secs(180);
@@ -85,7 +84,7 @@ pub(crate) async fn client(data: &Path) -> anyhow::Result<Client> {
         Some(plane) => client_via(data, ([127, 0, 0, 1], plane.bind_port).into()).await,
         None => {
             let client =
-                component::client_of_file(&data.join(layout::ADMIN_KUBECONFIG), None).await;
+                kubeconfig::client_of_file(&data.join(layout::ADMIN_KUBECONFIG), None).await;
             client.context("run this on a control plane machine")
         }
     }
@@ -96,7 +95,7 @@ pub(crate) async fn client_via(data: &Path, server: SocketAddr) -> anyhow::Resul
     let path = data.join(layout::ADMIN_KUBECONFIG);
     let text = std::fs::read_to_string(&path)
         .with_context(|| format!("cannot read {}", path.display()))?;
-    component::client_via(&text, Some(server)).await
+    kubeconfig::client_via(&text, Some(server)).await
 }
 
 /// Waits until this machine's API server is ready, and returns the administrator's client of it.

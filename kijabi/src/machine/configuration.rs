@@ -279,7 +279,10 @@ impl Configuration {
     pub(crate) fn print_plan(self) -> anyhow::Result<()> {
         if self.components != Components::default() {
             let text = serde_saphyr::to_string(&self.components)?;
-            crate::process::say(format_args!("[dry-run] {} would be:\n{text}", components::FILE));
+            kijabi_common::terminal::say(format_args!(
+                "[dry-run] {} would be:\n{text}",
+                components::FILE
+            ));
         }
         self.settings.print_plan(&self.data)
     }

@@ -135,7 +135,7 @@ impl NodeIdentity {
 
     /// An API client that authenticates as this node.
     pub(crate) fn client(&self, server: SocketAddr) -> anyhow::Result<Client> {
-        crate::process::component::connect(self.config(server)?, Some(Component::Kubelet))
+        crate::kubeconfig::connect(self.config(server)?, Some(Component::Kubelet))
     }
 
     pub(super) fn config(&self, server: SocketAddr) -> anyhow::Result<kube::Config> {

@@ -317,7 +317,7 @@ impl Settings {
             all.flat_map(|it| it.values_mut()).for_each(|value| "hidden".clone_into(value));
         }
         let (path, text) = (Self::path(data), serde_saphyr::to_string(&self)?);
-        crate::process::say(format_args!(
+        kijabi_common::terminal::say(format_args!(
             "[dry-run] nothing was changed; {} would be:\n{text}",
             path.display()
         ));

@@ -22,6 +22,7 @@ use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::jiff::Timestamp;
+use kijabi_common::terminal::say;
 use kijabi_server::backup::{Import, Source};
 use kijabi_snapshot::HashCheck;
 use x509_parser::extensions::GeneralName;
@@ -31,7 +32,6 @@ use crate::cli::machine as flags;
 use crate::cluster::level;
 use crate::machine::settings::{Cluster, Settings};
 use crate::machine::{encryption, layout, sealed};
-use crate::process::say;
 
 pub(crate) use compare::compare;
 pub(crate) use ingress_nginx::take_ingress_settings;

@@ -5,11 +5,12 @@ use anyhow::Context as _;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use kijabi_client::errors::{ignore_not_found, message_of};
+use kijabi_common::terminal::say;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::json;
 
-use crate::process::{postpone, say};
+use crate::process::postpone;
 
 /// The labels by which a DaemonSet of ServiceLB names its Service.
 const NAME: &str = "svccontroller.k3s.cattle.io/svcname";

@@ -5,6 +5,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use kijabi_common::clock;
 use kijabi_common::table::columns;
+use kijabi_common::terminal::say;
 
 use crate::cli::machine as flags;
 use crate::cluster::kubeadm;
@@ -13,7 +14,6 @@ use crate::machine::sealed::CertificateKey;
 use crate::machine::servers::Servers;
 use crate::machine::settings::Settings;
 use crate::machine::{api, expiry, layout, service};
-use crate::process::say;
 use crate::run::turn;
 
 const DAY: u64 = 86_400;

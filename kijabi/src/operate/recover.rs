@@ -10,6 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use kijabi_common::terminal::say;
 use kijabi_pki::write_private;
 use kijabi_server::Member;
 
@@ -23,7 +24,7 @@ use crate::machine::servers::Servers;
 use crate::machine::settings::Settings;
 use crate::machine::values::Values;
 use crate::machine::{address, api, expiry, layout, lock, service, store_args};
-use crate::process::{confirm, say};
+use crate::process::confirm;
 use crate::run::fence;
 use crate::run::startup::Start;
 

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Node;
+use kijabi_common::terminal::say;
 use kube::Api;
 use kube::api::DeleteParams;
 
@@ -12,7 +13,6 @@ use crate::cluster::access;
 use crate::cluster::cluster_info;
 use crate::machine::api;
 use crate::machine::settings::Settings;
-use crate::process::say;
 
 pub(crate) async fn remove(args: flags::Remove) -> anyhow::Result<()> {
     let (data, settings) = Settings::of_machine(&args.data.data_dir)?;

@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 
 use anyhow::Context as _;
 use kijabi_common::tasks::Shutdown;
-pub(crate) use kijabi_common::terminal::say;
+use kijabi_common::terminal::say;
 
 /// Set when the program starts.
 pub(crate) static COMMIT: OnceLock<&str> = OnceLock::new();

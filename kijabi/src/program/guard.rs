@@ -8,15 +8,14 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::clock;
+use kijabi_common::terminal::say;
 use kube::Api;
 use rustix::process::Pid;
 
 use super::install::Installation;
-use crate::cli::upgrade::Guard;
 use crate::machine::identity::NodeIdentity;
 use crate::machine::settings::Settings;
 use crate::machine::{api, layout, pid, service};
-use crate::process::say;
 
 pub(super) const COMMAND: &str = "upgrade-guard";
 /// Later releases match this text (`Previous::check`).
@@ -32,18 +31,20 @@ pub(super) async fn start(data: &Path, lock: File, timeout: Duration) -> anyhow:
     super::detach(data, &[COMMAND, &own, &seconds], lock.into()).await
 }
 
-pub(crate) async fn run(args: Guard) -> anyhow::Result<()> {
-    let (data, settings) = Settings::of_machine(&args.data.data_dir)?;
+/// Watches the process `pid` of `kijabi run`, which has `timeout` to become ready.
+pub(crate) async fn run(data: &Path, pid: i32, timeout: Duration) -> anyhow::Result<()> {
+    let (data, settings) = Settings::of_machine(data)?;
     let installed = Installation::find(&data)?;
     ensure!(installed.staged().exists(), NOT_STAGED);
     say(format_args!("watching"));
     let is_package = installed.package().exists();
-    let outcome = watch(&args, &settings, &installed).await.and_then(|()| installed.commit());
+    let outcome =
+        watch(&data, pid, timeout, &settings, &installed).await.and_then(|()| installed.commit());
     if let Err(error) = &outcome {
         super::note_failure(&data, &format!("{error:#}"));
     }
     if outcome.is_err() || is_package {
-        if let Some(process) = Pid::from_raw(args.pid).filter(|_| executable(&args).is_ok()) {
+        if let Some(process) = Pid::from_raw(pid).filter(|_| executable(pid).is_ok()) {
             pid::stop(process).await?;
         }
         service::resume_with(&data, &installed.program)?;
@@ -53,16 +54,22 @@ pub(crate) async fn run(args: Guard) -> anyhow::Result<()> {
     outcome
 }
 
-fn executable(args: &Guard) -> std::io::Result<std::path::PathBuf> {
-    std::fs::read_link(format!("/proc/{}/exe", args.pid))
+fn executable(pid: i32) -> std::io::Result<std::path::PathBuf> {
+    std::fs::read_link(format!("/proc/{pid}/exe"))
 }
 
-async fn watch(args: &Guard, settings: &Settings, installed: &Installation) -> anyhow::Result<()> {
-    let (data, start) = (&args.data.data_dir, clock::now());
+async fn watch(
+    data: &Path,
+    pid: i32,
+    timeout: Duration,
+    settings: &Settings,
+    installed: &Installation,
+) -> anyhow::Result<()> {
+    let start = clock::now();
     let (mut began, mut failed) = (kijabi_client::time::now(), start);
     loop {
         tokio::time::sleep(POLL).await;
-        let runs = executable(args).map_err(|_| {
+        let runs = executable(pid).map_err(|_| {
             let why = std::fs::read_to_string(data.join(layout::LAST_ERROR));
             anyhow!("the new program has exited: {}", why.as_deref().unwrap_or("see the log"))
         })?;
@@ -76,7 +83,7 @@ async fn watch(args: &Guard, settings: &Settings, installed: &Installation) -> a
         match looked {
             Ok(()) if failed.elapsed() >= STEADY => return Ok(()),
             Ok(()) => {}
-            Err(error) if start.elapsed().as_secs() >= args.seconds => {
+            Err(error) if start.elapsed() >= timeout => {
                 return Err(error.context("the new program was not ready in time"));
             }
             Err(_) => failed = clock::now(),

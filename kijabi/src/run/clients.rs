@@ -10,10 +10,10 @@ use kijabi_pki::Pki;
 use super::assembly::Assembly;
 use super::failover::Paces;
 use super::{serving, up};
+use crate::kubeconfig;
 use crate::machine::components::Components;
 use crate::machine::disabled::{Disabled, HELM};
 use crate::machine::ingress::IngressPorts;
-use crate::process::component;
 
 /// The options for one machine's scheduler, controllers and ingress controller.
 pub(crate) struct ControlPlaneClients<'a> {
@@ -61,20 +61,20 @@ impl ControlPlaneClients<'_> {
             for (port, kubeconfig) in
                 [(serving::SCHEDULER, &scheduler), (serving::CONTROLLERS, &manager)]
             {
-                let reviewer = component::anonymous_config(kubeconfig, self.via).await?;
+                let reviewer = kubeconfig::anonymous_config(kubeconfig, self.via).await?;
                 serving::start_in_machine(port, address, reviewer, roles.stopping()).await?;
             }
         }
-        let client = component::client_for(Component::Scheduler, &scheduler, self.via).await?;
+        let client = kubeconfig::client_for(Component::Scheduler, &scheduler, self.via).await?;
         let (identity, config) = (self.identity.clone(), kijabi_scheduler::Config::default());
         let options =
             kijabi_scheduler::Options { client, identity, config, pace: self.paces.of_role() };
         roles.start_scheduler(options, Some(self.data.to_owned()));
 
-        let anonymous = component::anonymous_config(&manager, self.via).await?;
-        let client = component::client_for(Component::Controllers, &manager, self.via).await?;
+        let anonymous = kubeconfig::anonymous_config(&manager, self.via).await?;
+        let client = kubeconfig::client_for(Component::Controllers, &manager, self.via).await?;
         let options = kijabi_controllers::Options {
-            anonymous_client: Some(component::connect(anonymous, Some(Component::Controllers))?),
+            anonymous_client: Some(kubeconfig::connect(anonymous, Some(Component::Controllers))?),
             root_ca_pem: self.pki.ca_pem().to_owned(),
             cluster_cidr: self.cluster_cidr.clone(),
             cluster_signing: Some(up::cluster_signing(self.data)),
@@ -85,7 +85,7 @@ impl ControlPlaneClients<'_> {
         roles.start_controllers(options, Components::load(self.data)?.controllers);
 
         let options = kijabi_ingress::Options {
-            client: component::client_via(&kubeconfig(up::INGRESS_USER)?, self.via).await?,
+            client: kubeconfig::client_via(&kubeconfig(up::INGRESS_USER)?, self.via).await?,
             address: self.ingress_address,
             ports: (self.ingress_ports.0, self.ingress_ports.1),
             domain: Some(self.cluster_domain.to_owned()),

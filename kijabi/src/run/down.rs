@@ -5,12 +5,12 @@
 use std::path::Path;
 
 use anyhow::Context as _;
+use kijabi_common::terminal::say;
 
 use crate::cli;
 use crate::cluster::survey::Survey;
 use crate::machine::settings::Settings;
 use crate::machine::{layout, pid};
-use crate::process::say;
 
 /// Stops the cluster if it runs, and removes what it created outside its data directory.
 pub(crate) async fn down(args: cli::Down) -> anyhow::Result<()> {

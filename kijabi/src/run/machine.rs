@@ -29,6 +29,7 @@ use crate::backup::cluster::shared::Backups;
 use crate::cli;
 use crate::cli::machine as flags;
 use crate::cluster::{key_sync, report};
+use crate::kubeconfig;
 use crate::machine::identity::NodeIdentity;
 use crate::machine::layout::{self, LAST_ERROR};
 use crate::machine::servers::Servers;
@@ -37,7 +38,7 @@ use crate::machine::{
     address, encryption, expiry, lease_identity, metrics, offline, public, store_args,
     store_marker, trial,
 };
-use crate::process::{component, logging};
+use crate::process::logging;
 use crate::program::receiver;
 use crate::program::watchdog::Watchdog;
 
@@ -273,7 +274,7 @@ async fn start_control_plane_clients(
 ) -> anyhow::Result<kube::Client> {
     let (address, stop) = (balancer.address(), roles.stopping());
     let node = pki.node_kubeconfig(&settings.node_name)?;
-    let node = component::client_for(Component::Kubelet, &node, Some(address)).await?;
+    let node = kubeconfig::client_for(Component::Kubelet, &node, Some(address)).await?;
     chores::follow_servers(servers, node.clone(), balancer.clone(), stop);
 
     let holder = lease_identity::name(data, &settings.node_name)?;
@@ -293,7 +294,7 @@ async fn start_control_plane_clients(
     };
     control_plane.start(roles).await?;
 
-    let admin = component::client_via(&pki.admin_kubeconfig()?, Some(address)).await?;
+    let admin = kubeconfig::client_via(&pki.admin_kubeconfig()?, Some(address)).await?;
     if let Some(address) = settings.cluster.floating_address {
         let options = floating::Options {
             address,

@@ -24,7 +24,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::assembly;
 use crate::cli::serving::ServingFlags;
-use crate::process::component;
+use crate::kubeconfig;
 
 /// A component's default port.
 #[derive(Clone, Copy, Debug)]
@@ -226,7 +226,7 @@ impl Server {
             .body(review.to_string().into_bytes())
             .map_err(|_| StatusCode::BAD_REQUEST)?;
         // The API server closes a connection that brought a wrong token, so no two callers share one.
-        let client = component::connect((*self.anonymous).clone(), Some(self.port.component))
+        let client = kubeconfig::connect((*self.anonymous).clone(), Some(self.port.component))
             .map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
         match client.request::<Value>(request).await {
             Ok(review) if review["status"]["allowed"] == true => Ok(()),

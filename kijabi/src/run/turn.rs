@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use kijabi_common::clock;
+use kijabi_common::terminal::say;
 use tokio::time::sleep;
 
 use super::reconfigure;
@@ -17,7 +18,6 @@ use crate::cluster::voters::{self, Effect};
 use crate::machine::api::{CLUSTER_POLL, CLUSTER_TIMEOUT, VERIFY_TIMEOUT};
 use crate::machine::settings::Settings;
 use crate::machine::{expiry, trial};
-use crate::process::say;
 
 const RENEWAL_RETRY: Duration = Duration::from_secs(60);
 

@@ -23,6 +23,7 @@ use serde_json::json;
 use super::assembly::Assembly;
 use super::clients::{self, ControlPlaneClients};
 use crate::cli;
+use crate::kubeconfig;
 use crate::machine::layout::{
     ADMIN_KUBECONFIG, AGENT_DIR, HISTORY_DIR, PKI_DIR, STORE_DIR, folder, store_socket,
 };
@@ -132,7 +133,7 @@ async fn start_clients(
         ingress_ports: args.disabled.ingress_ports(args.ingress_ports),
     };
     control_plane.start(roles).await?;
-    let admin = component::client(&pki.admin_kubeconfig()?).await?;
+    let admin = kubeconfig::client(&pki.admin_kubeconfig()?).await?;
     // A simulated cluster has only Kubernetes' kinds, unless it is given manifests.
     if args.hollow == 0 || data.join(crate::machine::layout::MANIFESTS_DIR).exists() {
         let port = api.local_addr().port();
@@ -183,7 +184,7 @@ async fn agent_config(
     pki: &Pki,
 ) -> anyhow::Result<kijabi_agent::Config> {
     let client =
-        component::client_for(Component::Kubelet, &pki.node_kubeconfig(node_name)?, None).await?;
+        kubeconfig::client_for(Component::Kubelet, &pki.node_kubeconfig(node_name)?, None).await?;
     let agent = data.join(AGENT_DIR);
     std::fs::create_dir_all(&agent).context("cannot create the agent's directory")?;
     let mut addresses = vec![IpAddr::V4(Ipv4Addr::LOCALHOST)];

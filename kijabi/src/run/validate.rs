@@ -48,7 +48,7 @@ pub(crate) fn changed(now: Configuration, edits: &Values) -> anyhow::Result<Conf
 pub(crate) fn api_server(of: &Configuration) -> anyhow::Result<()> {
     if let Some(plane) = &of.settings.control_plane {
         for warning in apiserver_args::parse(&plane.apiserver_args)?.1 {
-            crate::process::say(format_args!("[WARNING] {warning}"));
+            kijabi_common::terminal::say(format_args!("[WARNING] {warning}"));
         }
     }
     api_server_starts(of)

@@ -7,6 +7,7 @@ use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Service;
 use kijabi_addons::takeover;
 use kijabi_agent::components::{ADDON_IMAGE, AGENT_LABEL, DESCRIPTION, DNS, PROXY};
+use kijabi_common::terminal::say;
 use kijabi_network::dns::STANDBY_PORT;
 use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
@@ -14,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::machine::settings::Settings;
 use crate::machine::{disabled, layout};
-use crate::process::{postpone, say};
+use crate::process::postpone;
 
 /// Takes over the manifests and HelmCharts of the k3s server in this directory.
 pub(crate) async fn take_over(

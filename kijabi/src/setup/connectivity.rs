@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use anyhow::{Context as _, ensure};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::Node;
+use kijabi_common::terminal::say;
 use kijabi_credentials::BootstrapToken;
 use kijabi_network::Backend;
 use kube::api::ListParams;
@@ -17,7 +18,6 @@ use crate::cluster::report;
 use crate::machine::reachability::{self, Port, Target};
 use crate::machine::settings::Settings;
 use crate::machine::{address, api, nat, store_args};
-use crate::process::say;
 
 /// The name for `--ignore-preflight-errors`.
 const CHECK: &str = "Network";

@@ -7,6 +7,7 @@ use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kijabi_bucket::{Folder, Location};
 use kijabi_common::clock;
+use kijabi_common::terminal::say;
 use kube::Api;
 use tokio::time::sleep;
 
@@ -23,7 +24,6 @@ use crate::machine::configuration::Configuration;
 use crate::machine::table;
 use crate::machine::values::{self, Values, show};
 use crate::machine::{layout, pid, service, store_args, trial};
-use crate::process::say;
 use crate::run::startup::{self, Start};
 use crate::run::turn::{self, when_idle};
 use crate::run::validate;

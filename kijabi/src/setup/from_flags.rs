@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use kijabi_bucket::{Location, Variables};
 use kijabi_common::ip::{Dual, OfFamily as _};
+use kijabi_common::terminal::say;
 use kijabi_network::Backend;
 use serde_json::{Value, json};
 
@@ -19,7 +20,7 @@ use crate::machine::settings::{Archive, Cluster, ControlPlane, Schedule, Setting
 use crate::machine::table::{self, Form, SCHEDULER};
 use crate::machine::values::{File, Values};
 use crate::machine::{address, api, pid, public};
-use crate::process::{component, say};
+use crate::process::component;
 use crate::run::validate;
 
 pub(super) fn new_cluster(args: &Init) -> Cluster {

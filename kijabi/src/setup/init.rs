@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::Node;
 use kijabi_bucket::Location;
 use kijabi_common::clock;
 use kijabi_common::ip::Dual;
+use kijabi_common::terminal::say;
 use kijabi_credentials::BootstrapToken;
 use kijabi_network::Backend;
 use kube::{Api, Client};
@@ -30,7 +31,6 @@ use crate::machine::sealed::CertificateKey;
 use crate::machine::settings::{ControlPlane, Settings};
 use crate::machine::{encryption, layout, lock, service};
 use crate::migrate as takeover;
-use crate::process::say;
 use crate::run::{failover, up};
 
 /// Makes this machine the first one of a new cluster.

@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kijabi_common::clock;
 use kijabi_common::ip::{self, Dual, OfFamily as _};
+use kijabi_common::terminal::say;
 use kijabi_credentials::BootstrapToken;
 use kijabi_model::version::Level;
 use kube::api::ListParams;
@@ -36,7 +37,6 @@ use crate::machine::identity::NodeIdentity;
 use crate::machine::servers::{self, Servers};
 use crate::machine::settings::Settings;
 use crate::machine::{address, layout, service, table};
-use crate::process::say;
 
 const DEFAULT_PORT: u16 = 6443;
 const NO_SERVERS: &str = "the service default/kubernetes has no endpoints";

@@ -8,9 +8,9 @@ use anyhow::bail;
 use kijabi_agent::containerd::{self, Paths, extra, registries};
 use kijabi_agent::packages::{self, Package};
 use kijabi_common::ip::Family;
+use kijabi_common::terminal::say;
 
 use crate::machine::api;
-use crate::process::say;
 
 /// The environment file of the systemd unit.
 const ENVIRONMENT_FILE: &str = "/etc/default/kijabi";

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::Context as _;
+use kijabi_common::terminal::say;
 use serde_json::Value;
 
 use super::from_flags;
@@ -16,7 +17,6 @@ use crate::cluster::rollout::Slot;
 use crate::machine::configuration::Configuration;
 use crate::machine::values::{self, Values};
 use crate::machine::{api, layout, pid, table};
-use crate::process::say;
 
 const KEY: &str = "/kijabi/given-settings";
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use k8s_openapi::api::core::v1::Node;
+use kijabi_common::terminal::say;
 use kube::api::DeleteParams;
 use kube::{Api, Client};
 
@@ -20,11 +21,12 @@ use crate::cluster::access;
 use crate::cluster::survey::Survey;
 use crate::cluster::voters::{self, Effect};
 use crate::cluster::{cluster_info, split};
+use crate::kubeconfig;
 use crate::machine::address_state::AddressState;
 use crate::machine::servers::Servers;
 use crate::machine::settings::Settings;
 use crate::machine::{address, api, layout, pid, service, store_marker};
-use crate::process::{component, confirm, say};
+use crate::process::confirm;
 use crate::run::{down, fence};
 
 /// How long one API server may take to delete the Node.
@@ -236,7 +238,7 @@ async fn delete_node(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     let servers = Servers::new(data, None, &settings.node_name).known(&settings.api_servers);
     let mut outcome = Ok(());
     for server in servers.into_iter().filter(|server| server.ip() != settings.node_ip) {
-        let client = component::client_via(&kubeconfig, Some(server)).await?;
+        let client = kubeconfig::client_via(&kubeconfig, Some(server)).await?;
         let deleted = tokio::time::timeout(DELETE_TIMEOUT, delete_via(client, server, settings));
         outcome = deleted.await.unwrap_or_else(|_| Err(anyhow!("{server} does not answer")));
         if outcome.is_ok() {

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::ensure;
 use kijabi_common::table::columns;
+use kijabi_common::terminal::say;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -19,7 +20,6 @@ use crate::machine::applied::Applied;
 use crate::machine::configuration::Configuration;
 use crate::machine::table::{self, Form, TABLE};
 use crate::machine::values::{self, File, Values, show};
-use crate::process::say;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use kijabi_common::release::REMEDY;
+use kijabi_common::terminal::say;
 use kijabi_pki::StorePki;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_store_client::{Client as Store, initial_cluster};
@@ -16,7 +17,6 @@ use crate::cluster::kubeadm;
 use crate::machine::api::until_done;
 use crate::machine::layout;
 use crate::machine::settings::Settings;
-use crate::process::say;
 
 /// Fetches the control plane's keys and becomes a member of its store.
 pub(super) async fn join_store(

@@ -8,6 +8,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kijabi_common::clock;
 use kijabi_common::table::columns;
+use kijabi_common::terminal::say;
 use kijabi_credentials::BootstrapToken;
 use kijabi_credentials::token::SECRET_TYPE;
 use kube::api::{DeleteParams, ListParams};
@@ -19,7 +20,6 @@ use crate::cluster::{bootstrap_token, discovery, kubeadm};
 use crate::machine::api::{self, client};
 use crate::machine::layout;
 use crate::machine::settings::Settings;
-use crate::process::say;
 
 pub(crate) async fn token(command: flags::Token) -> anyhow::Result<()> {
     match command {

@@ -22,6 +22,7 @@ use serde_json::Value;
 use super::POLL;
 use super::saved::{self, Saved};
 use crate::cli::testing::{Controllers, TestCluster};
+use crate::kubeconfig;
 use crate::process::{component, logging};
 use crate::run::assembly::Assembly;
 
@@ -173,7 +174,7 @@ async fn hand_over(
     shutdown: &Shutdown,
 ) -> anyhow::Result<i32> {
     if args.controllers == Controllers::All && args.nodes > 0 {
-        let client = component::client(kubeconfig).await?;
+        let client = kubeconfig::client(kubeconfig).await?;
         // A saved cluster may have a webhook that refuses this.
         if let Err(error) = super::provision::enable(client, args.nodes).await {
             tracing::warn!("claims and load balancers may stay pending: {error:#}");

@@ -3,13 +3,13 @@
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::apps::v1::Deployment;
 use kijabi_common::clock;
+use kijabi_common::terminal::say;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client};
 use serde_json::{Value, json};
 
 use super::cluster::Cluster;
 use super::{passed, prompt, until};
-use crate::process::say;
 
 const NAME: &str = "web";
 const REPLICAS: i32 = 3;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use kijabi_common::ip::{Dual, IpNet};
+use kijabi_common::terminal::say;
 use kijabi_pki::{Pki, PkiOptions};
 use tempfile::TempDir;
 use tokio::net::TcpSocket;
@@ -16,9 +17,9 @@ use tokio::process::{Child, ChildStdin, Command};
 
 use super::master::{POD_RANGE, url};
 use super::{WAIT_TIMEOUT, prompt, until};
+use crate::kubeconfig;
 use crate::machine::api;
 use crate::machine::layout::{ADMIN_KUBECONFIG, PKI_DIR};
-use crate::process::{component, say};
 use crate::run::assembly::Assembly;
 use crate::run::balancer::{self, Balancer};
 
@@ -84,10 +85,10 @@ impl Cluster {
         kijabi_pki::write_private(&self.path(DIRECT_KUBECONFIG), direct.as_bytes())?;
         let pods: Dual<IpNet> = POD_RANGE.parse().map_err(anyhow::Error::msg)?;
         let mut config =
-            kijabi_agent::hollow::Config::new(component::client(&kubeconfig).await?, NODES);
+            kijabi_agent::hollow::Config::new(kubeconfig::client(&kubeconfig).await?, NODES);
         config.families = pods.families();
         nodes.start_hollow_nodes(config);
-        component::client(&kubeconfig).await
+        kubeconfig::client(&kubeconfig).await
     }
 
     /// Starts those that do not run, and waits until all are ready.
@@ -101,7 +102,7 @@ impl Cluster {
         }
         let kubeconfig = self.pki.admin_kubeconfig()?;
         let waits = self.masters.iter_mut().map(async |master| {
-            let client = component::client_via(&kubeconfig, Some(master.api)).await?;
+            let client = kubeconfig::client_via(&kubeconfig, Some(master.api)).await?;
             let (child, _) = master.process.as_mut().context("it was not started")?;
             tokio::select! {
                 ready = until(master.name, async || api::is_ready(&client).await) => ready,

@@ -11,6 +11,7 @@ use futures::TryStreamExt as _;
 use futures::future::{join_all, try_join_all};
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks::Shutdown;
+use kijabi_common::terminal::say;
 use kijabi_store_client::Connection;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::ChildStdout;
@@ -18,7 +19,6 @@ use tokio::process::ChildStdout;
 use super::cluster::Cluster;
 use super::{POLL, passed, prompt, until};
 use crate::cluster::access;
-use crate::process::say;
 
 const PREFIX: &str = "/orders/";
 const WRITERS: usize = 30;

@@ -14,10 +14,10 @@ use anyhow::{Context as _, ensure};
 use kijabi_common::clock;
 use kijabi_common::supervisor::OnError;
 use kijabi_common::tasks::Shutdown;
+use kijabi_common::terminal::say;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::cluster::Cluster;
-use crate::process::say;
 use crate::run::assembly::Assembly;
 
 /// How long one wait may take. It is generous, because a slow machine is no failure.

@@ -34,6 +34,7 @@ use k8s_openapi::jiff::Timestamp;
 use kijabi_archive::Moment;
 use kijabi_bucket::{Bucket, Location, Variables, variables};
 use kijabi_common::tasks::{self, Shutdown};
+use kijabi_common::terminal::say;
 use kijabi_server::backup::{Import, NewMember, Restored, Source};
 use kijabi_snapshot::{FileStatus, HashCheck};
 use kube::api::{DeleteParams, ListParams};
@@ -41,13 +42,11 @@ use kube::{Api, Client};
 
 use self::archive::Contents;
 use self::destination::Destination;
-use crate::cli::machine as flags;
 use crate::cluster::access;
 use crate::cluster::handover::{self, Handover};
 use crate::cluster::key_sync;
 use crate::machine::settings::Settings;
 use crate::machine::{components, key_files, layout, lock, sealed, table};
-use crate::process::say;
 
 pub(crate) use archive::{Description, describe, is_backup, verify};
 pub(crate) use last::LastBackup;
@@ -64,21 +63,17 @@ const JOURNAL: &str = "backup.multipart";
 const DOWNLOAD: &str = "backup.download";
 
 /// Runs `kijabi backup cluster`.
-pub(crate) async fn backup(args: flags::BackupCluster, stop: Shutdown) -> anyhow::Result<()> {
-    let data = &args.data.data_dir;
+pub(crate) async fn backup(data: &Path, to: &Location, stop: Shutdown) -> anyhow::Result<()> {
     let data = data.canonicalize().with_context(|| format!("cannot read {}", data.display()))?;
     let given = variables();
     let saved = tokio::select! {
-        saved = save(&data, &args.file, &given) => saved?,
-        () = stop.wait(), if matches!(args.file, Location::Object { .. }) => {
+        saved = save(&data, to, &given) => saved?,
+        () = stop.wait(), if matches!(to, Location::Object { .. }) => {
             cancelled(&data, &given).await;
             anyhow::bail!("interrupted");
         }
     };
-    say(format_args!(
-        "saved {}: {} keys at revision {}",
-        args.file, saved.total_key, saved.revision
-    ));
+    say(format_args!("saved {}: {} keys at revision {}", to, saved.total_key, saved.revision));
     say(format_args!(
         "Keep it secret: it has the cluster's private keys and all Secrets, readable. Whoever has it \
          owns the cluster."

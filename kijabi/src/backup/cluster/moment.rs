@@ -12,12 +12,12 @@ use k8s_openapi::ByteString;
 use kijabi_archive::{Attach, Moment};
 use kijabi_bucket::{Folder, Location, variables};
 use kijabi_common::tasks;
+use kijabi_common::terminal::say;
 use serde::{Deserialize, Serialize};
 
 use super::archive::{self, Contents, Description};
 use crate::machine::settings::Settings;
 use crate::machine::{encryption, key_files, layout, sealed};
-use crate::process::say;
 
 /// The snapshot, until it is in the backup.
 const SNAPSHOT: &str = "backup.moment";

@@ -11,6 +11,7 @@ use anyhow::Context as _;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, NodeSpec};
 use kijabi_client::errors::ignore_not_found;
 use kijabi_common::clock;
+use kijabi_common::terminal::say;
 use kijabi_model::well_known::CONTROL_PLANE;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use kube::{Api, Client, ResourceExt as _};
@@ -19,7 +20,6 @@ use serde_json::json;
 use crate::machine::api::{CLUSTER_POLL, VERIFY_TIMEOUT};
 use crate::machine::identity::NodeIdentity;
 use crate::machine::settings::Settings;
-use crate::process::say;
 
 /// How long the start of the agent may be held up.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(20);

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::TryStreamExt as _;
 use k8s_openapi::api::core::v1::Secret;
 use kijabi_apiserver::backend::storage::Encryption;
+use kijabi_common::terminal::say;
 use kube::Api;
 
 use super::staging::staging;
@@ -19,7 +20,6 @@ use crate::cluster::rollout::Slot;
 use crate::machine::configuration::Configuration;
 use crate::machine::settings::Settings;
 use crate::machine::{api, encryption, key_files, layout};
-use crate::process::say;
 
 /// The check's name for `--ignore-preflight-errors`.
 const CHECK: &str = "Decryption";

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use kijabi_apiserver::backend::storage::Encryption;
 use kijabi_common::clock;
+use kijabi_common::terminal::say;
 use kijabi_pki::write_private;
 
 use super::resumed::Resumed;
@@ -12,7 +13,6 @@ use super::{UNPACKED, history, original, readable, restore_in, staging};
 use crate::machine::configuration::Configuration;
 use crate::machine::key_files::{self, Files};
 use crate::machine::{encryption, layout, sealed};
-use crate::process::say;
 
 /// The keys that a machine has after a restore in place.
 pub(crate) struct Keys(Files);

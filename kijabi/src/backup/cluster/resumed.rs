@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use kijabi_bucket::{Location, Variables};
+use kijabi_common::terminal::say;
 use kijabi_server::backup::Source;
 use serde::Deserialize as _;
 
@@ -17,7 +18,6 @@ use crate::machine::sealed::CertificateKey;
 use crate::machine::settings::{Archive, ControlPlane, Schedule};
 use crate::machine::table::{ARCHIVE, BACKUP};
 use crate::machine::values;
-use crate::process::say;
 
 /// What a backup says of its destinations, before its keys are in place.
 pub(super) struct Saved {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use kijabi_client::time;
 use kijabi_common::tasks::Shutdown;
+use kijabi_common::terminal::say;
 use kube::Client;
 
 use super::schedule::{default_schedule, is_local};
@@ -14,7 +15,6 @@ use crate::cluster::rollout::Slot;
 use crate::machine::applied::Applied;
 use crate::machine::settings::{Schedule, Settings};
 use crate::machine::table::BACKUP;
-use crate::process::say;
 
 /// From which time, in seconds since 1970, a cluster without a schedule makes local backups.
 const LOCAL_KEY: &str = "/kijabi/local-backups";

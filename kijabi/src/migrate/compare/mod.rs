@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::Context as _;
+use kijabi_common::terminal::say;
 use kijabi_kinds::catalogue::KINDS;
 use kube::Client;
 use kube::api::ListParams;
@@ -21,7 +22,6 @@ use super::{OldCluster, decode, names_in};
 use crate::cli::machine::Init;
 use crate::machine::api::CLUSTER_TIMEOUT;
 use crate::machine::layout;
-use crate::process::say;
 
 const PAGE_OBJECTS_MAX: u32 = 500;
 /// Resources that expire, or that the API server derives from others.

@@ -5,13 +5,13 @@ use std::str::FromStr;
 
 use anyhow::ensure;
 use kijabi_agent::node::settings::Settings;
+use kijabi_common::terminal::say;
 
 use crate::cli::component_flags::kubelet_hint;
 use crate::cli::kube::boolean;
 use crate::cli::machine::Machine;
 use crate::migrate::arguments::Arguments;
 use crate::migrate::k3s_config::{FLAGS, row};
-use crate::process::say;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Outcome {

@@ -15,6 +15,7 @@ mod tests;
 use std::path::Path;
 
 use anyhow::ensure;
+use kijabi_common::terminal::say;
 use kijabi_network::Backend;
 
 use self::ledger::{Ledger, Outcome};
@@ -22,7 +23,6 @@ use super::arguments::Arguments;
 use super::{Cluster, k3s_config, kubeadm};
 use crate::cli::machine::{Init, Join, Machine, grace_period};
 use crate::machine::address;
-use crate::process::say;
 
 /// Settings that come with the cluster's keys and description.
 const OF_CLUSTER: [&str; 7] = [

@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use k8s_openapi::api::core::v1::Pod;
 use kijabi_common::tasks::Shutdown;
+use kijabi_common::terminal::say;
 use kube::Client;
 
 use self::netns::{Netns, TestPods};
@@ -21,7 +22,7 @@ use crate::cli::machine as flags;
 use crate::machine::api;
 use crate::machine::identity::NodeIdentity;
 use crate::machine::settings::Settings;
-use crate::process::{interruptible, say};
+use crate::process::interruptible;
 
 /// How long the API may take to list or delete a few pods.
 const PODS_MAX: Duration = Duration::from_secs(5);

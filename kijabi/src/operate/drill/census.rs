@@ -6,12 +6,12 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use futures::TryStreamExt as _;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
+use kijabi_common::terminal::say;
 use kijabi_store_client::Connection;
 use kube::api::{ApiResource, DynamicObject, ListParams};
 use kube::{Api, Client, ResourceExt as _};
 
 use crate::machine::api;
-use crate::process::say;
 
 const PREFIX: &str = "/registry/";
 /// Prefixes of keys that hold no objects.

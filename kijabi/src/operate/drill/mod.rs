@@ -15,6 +15,7 @@ use std::process::ExitStatus;
 use anyhow::{Context as _, bail, ensure};
 use kijabi_common::supervisor::OnError;
 use kijabi_common::tasks::Shutdown;
+use kijabi_common::terminal::say;
 use kijabi_server::config::Options;
 use rustix::process::{Pid, Signal};
 use tokio::process::Command;
@@ -24,8 +25,8 @@ use self::census::Census;
 use crate::backup::cluster::{self as backup, Description};
 use crate::cli::backup::Drill;
 use crate::cluster::access;
+use crate::kubeconfig;
 use crate::machine::{address_state, encryption, layout};
-use crate::process::{component, say};
 use crate::run::assembly::Assembly;
 
 /// Disabled, because the isolated copy cannot reach webhooks.
@@ -128,7 +129,7 @@ async fn isolated(
         let census = Census::take(access::client(vec![socket], None).any().await?).await?;
         let api = assembly.start_api(config).await?;
         let kubeconfig = api.pki().admin_kubeconfig()?;
-        let client = component::client(&kubeconfig).await?;
+        let client = kubeconfig::client(&kubeconfig).await?;
         let verdict = tokio::select! {
             verdict = census.compare(&client) => verdict,
             () = stop.wait() => bail!("interrupted"),

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use kijabi_common::terminal::say;
 use kijabi_pki::{Replacement, Stage, is_issued_by};
 use kube::api::{ListParams, PostParams};
 use kube::{Api, ResourceExt as _};
@@ -16,7 +17,6 @@ use crate::cli::rotation::RotateCa;
 use crate::cluster::cluster_info;
 use crate::cluster::rotation::Change;
 use crate::machine::{api, layout};
-use crate::process::say;
 
 /// kubeadm's names.
 const STEMS: [&str; 3] = ["ca", "etcd/ca", "front-proxy-ca"];

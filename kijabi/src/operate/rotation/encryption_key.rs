@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use k8s_openapi::api::core::v1::Secret;
+use kijabi_common::terminal::say;
 use kijabi_pki::Stage;
 use kube::Api;
 use kube::api::{ListParams, Patch, PatchParams};
@@ -17,7 +18,6 @@ use crate::cli::rotation::{SecretsEncrypt, Waiting};
 use crate::cluster::access;
 use crate::cluster::rotation::Change;
 use crate::machine::encryption::{self, NewKey};
-use crate::process::say;
 
 const PREFIX: &str = "/registry/secrets/";
 /// A Secret has up to 1 MiB.

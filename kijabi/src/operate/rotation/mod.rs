@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::clock;
+use kijabi_common::terminal::say;
 use kijabi_pki::Stage;
 use kube::api::DeleteParams;
 use kube::{Api, Client, ResourceExt as _};
@@ -22,7 +23,6 @@ use crate::cluster::rotation::{Change, FAILED, Record, STAGE_ANNOTATION};
 use crate::cluster::survey::Survey;
 use crate::machine::settings::Settings;
 use crate::machine::{api, layout};
-use crate::process::say;
 
 pub(crate) use authorities::rotate_ca;
 pub(crate) use encryption_key::secrets_encrypt;

@@ -27,6 +27,8 @@ use serde::Serialize;
 
 use self::machines::Reporter;
 pub(crate) use self::problem::{Kind, Problem, Severity, lines};
+use kijabi_common::terminal::say;
+
 use self::redundancy::Redundancy;
 use super::rotation;
 use crate::backup::cluster::{LastBackup, record as backups};
@@ -39,7 +41,6 @@ use crate::machine::node_flags::host_of;
 use crate::machine::servers::Servers;
 use crate::machine::settings::Settings;
 use crate::machine::{address, expiry, layout, pid, reachability};
-use crate::process::say;
 use crate::run::{assembly, fence, floating};
 
 /// How long an API server may take to answer.

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use http::Method;
+use kijabi_common::terminal::say;
 use kube::ResourceExt as _;
 
 use super::gate::Gate;
@@ -12,7 +13,6 @@ use super::{check_skipped, list_nodes, plan, settled};
 use crate::cli::upgrade::Upgrade;
 use crate::cluster::access;
 use crate::cluster::level;
-use crate::process::say;
 use crate::program::{PREVIOUS_PATH, State};
 
 pub(super) async fn run(args: &Upgrade, data: &Path, gate: &Gate<'_>) -> anyhow::Result<()> {

@@ -20,6 +20,7 @@ use http::Method;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_bucket::Location;
 use kijabi_common::tasks::Shutdown;
+use kijabi_common::terminal::say;
 use kijabi_common::{clock, release};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
@@ -31,7 +32,6 @@ use crate::backup::cluster as backup;
 use crate::cli::upgrade::{self as flags, Upgrade};
 use crate::machine::api;
 use crate::machine::settings::Settings;
-use crate::process::say;
 use crate::program::previous::Previous;
 use crate::program::{self, CANARY_PATH, Canary, PATH, State, Switch, Task, Versions, watchdog};
 

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Node;
+use kijabi_common::terminal::say;
 use kijabi_model::well_known::CONTROL_PLANE;
 use kube::ResourceExt as _;
 
 use crate::cluster::skew;
-use crate::process::say;
 use crate::program::State;
 use crate::program::file::{self, Program};
 use crate::program::install::DPKG;

@@ -10,8 +10,8 @@ use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
 use serde::de::DeserializeOwned;
 
+use crate::kubeconfig;
 use crate::machine::{layout, reachability};
-use crate::process::component;
 use crate::program::{DIGEST_HEADER, PATH, State, Versions};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,7 +27,7 @@ impl Remote {
     pub(super) async fn new(data: &Path, node: &Node) -> anyhow::Result<Self> {
         let address = reachability::agent(node).await.context("its Node has no address")?;
         let kubeconfig = std::fs::read_to_string(data.join(layout::ADMIN_KUBECONFIG))?;
-        let mut config = component::config(&kubeconfig, Some(address)).await?;
+        let mut config = kubeconfig::config(&kubeconfig, Some(address)).await?;
         config.tls_server_name = Some(node.name_any());
         config.connect_timeout = Some(Duration::from_secs(5));
         Ok(Self { name: node.name_any(), config })

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use http::Method;
 use k8s_openapi::api::core::v1::Node;
+use kijabi_common::terminal::say;
 use kube::ResourceExt as _;
 
 use super::gate::check_quorum_without;
@@ -15,7 +16,6 @@ use crate::cli::upgrade::Upgrade;
 use crate::cluster::access;
 use crate::machine::pid;
 use crate::machine::settings::Settings;
-use crate::process::say;
 use crate::program::previous::{NONE_KEPT, Previous};
 use crate::program::{self, PREVIOUS_PATH, State};
 
