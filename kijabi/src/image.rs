@@ -11,11 +11,11 @@ use kijabi_agent::runtime::cri::{Cri, socket_path};
 use kijabi_agent::runtime::{Image, Runtime as _};
 use kijabi_common::size::size;
 use kijabi_common::table::columns;
+use kijabi_lifecycle::machine::layout;
+use kijabi_lifecycle::machine::settings::Settings;
 
 use crate::cli::DataDir;
 use crate::cli::image::{Command, Node};
-use crate::machine::layout;
-use crate::machine::settings::Settings;
 
 impl Node {
     fn socket(self) -> anyhow::Result<PathBuf> {

@@ -2,19 +2,14 @@
 //!
 //! Invoked as `etcd`, it runs `kijabi store`, which has its own parser for etcd's flags.
 
-mod backup;
 mod cli;
-mod cluster;
 mod commands;
 mod container_image;
 mod demo;
 mod image;
-mod kubeconfig;
-mod machine;
 mod migrate;
 mod operate;
 mod process;
-mod program;
 mod run;
 mod setup;
 mod testing;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Pods a node takes (the kubelet's `maxPods`).
-pub const PODS_MAX: u32 = 110;
+pub(crate) const PODS_MAX: u32 = 110;
 /// How often the runtime is listed for changes (the kubelet's PLEG period).
 pub(crate) const RELIST_EVERY: Duration = Duration::from_secs(1);
 /// The period of a pod's sync without changes (the kubelet's `syncFrequency`).

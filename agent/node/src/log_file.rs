@@ -22,26 +22,26 @@ const TAIL_BLOCK_BYTES: u64 = 64 * 1024;
 
 /// The options of a log request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LogOptions {
+pub(crate) struct LogOptions {
     /// Stream new lines.
-    pub follow: bool,
+    pub(crate) follow: bool,
     /// Read the previous container instance's log.
-    pub previous: bool,
+    pub(crate) previous: bool,
     /// The last lines only.
-    pub tail: Option<u64>,
+    pub(crate) tail: Option<u64>,
     /// From this time on.
-    pub since: Option<Timestamp>,
+    pub(crate) since: Option<Timestamp>,
     /// Begin each line with its time.
     pub(crate) timestamps: bool,
     /// Stop after so many bytes.
     pub(crate) limit_bytes: Option<u64>,
     /// Only this stream: `stdout` or `stderr`.
-    pub stream: Option<String>,
+    pub(crate) stream: Option<String>,
 }
 
 impl LogOptions {
     /// Reads a query string. `now` is what `sinceSeconds` counts from.
-    pub fn parse(query: &str, now: Timestamp) -> Result<Self, String> {
+    pub(crate) fn parse(query: &str, now: Timestamp) -> Result<Self, String> {
         let mut options = Self::default();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -187,7 +187,7 @@ impl<'a> Selector<'a> {
 
 /// Sends a log file to `out`. With `follow`, continues until `ended` returns true or the receiver
 /// is dropped.
-pub async fn read<F, E>(
+pub(crate) async fn read<F, E>(
     path: PathBuf,
     options: LogOptions,
     out: mpsc::Sender<Bytes>,

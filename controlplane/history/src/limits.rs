@@ -21,7 +21,7 @@ pub(crate) const FOLDED_BYTES_MAX: usize = 1 << 20;
 /// Changes that one query looks at before it returns a position to continue from.
 pub(crate) const SCANNED_CHANGES_MAX: usize = 200_000;
 /// Bytes of objects after which a query of changes returns.
-pub const ANSWER_BYTES_MAX: usize = 8 << 20;
+pub(crate) const ANSWER_BYTES_MAX: usize = 8 << 20;
 /// The largest object, key or value.
 pub(crate) const VALUE_BYTES_MAX: usize = 64 << 20;
 /// Bytes in one write of an import.

@@ -21,7 +21,7 @@ const SMALL_BYTES_MAX: usize = 8 << 10;
 
 /// mimalloc for small blocks, and the C library for large ones.
 #[derive(Debug)]
-pub struct Allocator;
+pub(crate) struct Allocator;
 
 #[cfg(not(test))]
 #[global_allocator]

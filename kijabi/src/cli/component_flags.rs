@@ -6,10 +6,10 @@ use anyhow::{Context as _, bail, ensure};
 use kijabi_agent::node::settings::Settings;
 use kijabi_common::terminal::say;
 use kijabi_common::{config_text, spelling};
+use kijabi_lifecycle::machine::components::{Components, Controllers};
 use serde_json::{Map, Value};
 
 use super::kube;
-use crate::machine::components::{Components, Controllers};
 use crate::process::component;
 
 #[derive(Clone, Copy)]

@@ -87,7 +87,7 @@ fn flags(text: &str) -> anyhow::Result<Vec<(String, String)>> {
             value => std::slice::from_ref(value),
         };
         check_key(&parser, name, value)?;
-        if value == false && crate::machine::table::find(name).is_ok() {
+        if value == false && kijabi_lifecycle::machine::table::find(name).is_ok() {
             found.push(("switched-off".to_owned(), name.clone()));
         }
         for value in values {

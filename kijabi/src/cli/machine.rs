@@ -8,10 +8,10 @@ use clap::{Args, Subcommand, ValueEnum};
 use kijabi_archive::Moment;
 use kijabi_bucket::Location;
 use kijabi_common::ip::Dual;
+use kijabi_lifecycle::machine::ingress::IngressPorts;
+use kijabi_lifecycle::machine::node_flags;
 
 use super::DataDir;
-use crate::machine::ingress::IngressPorts;
-use crate::machine::node_flags;
 
 /// How often node agents renew their Leases.
 const NODE_REPORTS_EVERY: Duration = Duration::from_secs(10);
@@ -75,13 +75,13 @@ pub(crate) struct Machine {
     #[arg(long, default_value_t = 10250)]
     pub(crate) kubelet_port: u16,
     /// Loopback port of the local load balancer for the API servers.
-    #[arg(long, default_value_t = crate::machine::settings::LOCAL_API_PORT)]
+    #[arg(long, default_value_t = kijabi_lifecycle::machine::settings::LOCAL_API_PORT)]
     pub(crate) local_api_port: u16,
     /// Ports at which a machine with the control plane serves Ingresses, once there are any, or `none`.
     #[arg(long, default_value_t)]
     pub(crate) ingress_ports: IngressPorts,
     #[command(flatten)]
-    pub(crate) disabled: crate::machine::disabled::Disabled,
+    pub(crate) disabled: kijabi_lifecycle::machine::disabled::Disabled,
     /// CRI socket of a container runtime to use instead of an own containerd.
     #[arg(long, alias = "cri-socket")]
     pub(crate) container_runtime_endpoint: Option<PathBuf>,

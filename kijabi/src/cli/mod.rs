@@ -27,9 +27,9 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use k8s_openapi::jiff::SignedDuration;
 use kijabi_common::ip::{Dual, IpNet};
+use kijabi_lifecycle::machine::ingress::IngressPorts;
 
 use self::serving::ServingFlags;
-use crate::machine::ingress::IngressPorts;
 
 pub(crate) use security::SecurityFlags;
 
@@ -256,7 +256,7 @@ pub(crate) struct Up {
     #[arg(long, default_value_t)]
     pub(crate) ingress_ports: IngressPorts,
     #[command(flatten)]
-    pub(crate) disabled: crate::machine::disabled::Disabled,
+    pub(crate) disabled: kijabi_lifecycle::machine::disabled::Disabled,
     /// CRI socket of a container runtime to use instead of the agent's containerd.
     #[arg(long)]
     pub(crate) container_runtime_endpoint: Option<PathBuf>,
@@ -402,7 +402,7 @@ pub(crate) struct ControllerManager {
     #[arg(long, default_value = "50s", value_parser = duration)]
     pub(crate) node_monitor_grace_period: Duration,
     #[command(flatten)]
-    pub(crate) tuning: crate::machine::components::Controllers,
+    pub(crate) tuning: kijabi_lifecycle::machine::components::Controllers,
     #[command(flatten)]
     pub(crate) serving: ServingFlags,
 }

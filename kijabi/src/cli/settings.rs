@@ -1,10 +1,10 @@
 //! Flags of `kijabi settings`.
 
 use clap::{Arg, Args, Subcommand};
+use kijabi_lifecycle::machine::table;
 
 use super::DataDir;
 use super::machine::{Init, Output};
-use crate::machine::table;
 
 #[derive(Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]

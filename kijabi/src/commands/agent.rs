@@ -8,9 +8,9 @@ use kijabi_agent::{Config, ServerConfig, hollow};
 use kijabi_common::ip::{Dual, IpNet};
 use kijabi_common::metrics::Component;
 use kijabi_common::tasks::Shutdown;
+use kijabi_lifecycle::kubeconfig;
 
 use crate::cli;
-use crate::kubeconfig;
 use crate::process::component;
 use crate::run::assembly::Assembly;
 

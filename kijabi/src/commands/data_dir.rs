@@ -2,12 +2,13 @@
 
 use std::path::Path;
 
+use kijabi_lifecycle::machine::directory::Purpose::{Files, Machine, Store};
+use kijabi_lifecycle::machine::directory::{self, Purpose};
+
 use crate::cli::backup::Backup;
 use crate::cli::machine::{Certs, Token};
 use crate::cli::rotation::SecretsEncrypt;
 use crate::cli::{Command, image};
-use crate::machine::directory::Purpose::{Files, Machine, Store};
-use crate::machine::directory::{self, Purpose};
 
 pub(super) fn check(command: &Command) -> anyhow::Result<()> {
     let Some((data, purpose)) = used_by(command) else { return Ok(()) };

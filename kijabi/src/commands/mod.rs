@@ -14,14 +14,15 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kijabi_client::election::Pace;
 use kijabi_common::metrics::Component;
+use kijabi_lifecycle::kubeconfig;
+use kijabi_lifecycle::machine::layout;
+use kijabi_lifecycle::program;
 
 use crate::cli::{Cli, Command};
-use crate::kubeconfig;
-use crate::machine::layout;
 use crate::process::{component, logging};
 use crate::run::assembly::Assembly;
 use crate::run::{down, serving, up};
-use crate::{cli, container_image, demo, operate, process, program, setup, testing, tour};
+use crate::{cli, container_image, demo, operate, process, setup, testing, tour};
 
 pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
     data_dir::check(&cli.command)?;

@@ -2,12 +2,11 @@
 
 use std::path::Path;
 
+use kijabi_lifecycle::cluster::access;
+use kijabi_lifecycle::machine::directory::{self, Purpose};
+use kijabi_lifecycle::machine::settings::Settings;
 use kijabi_store::Host;
 use kijabi_store_client::StoreFlags;
-
-use crate::cluster::access;
-use crate::machine::directory::{self, Purpose};
-use crate::machine::settings::Settings;
 
 pub(crate) const HOST: Host = Host {
     name: "kijabi",

@@ -11,6 +11,7 @@ use k8s_openapi::api::networking::v1::IngressClass;
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use kijabi_common::terminal::say;
 use kijabi_ingress::{CLASS, HSTS};
+use kijabi_lifecycle::machine::api::until;
 use kijabi_model::well_known::ingress::{
     FORCE_SSL_REDIRECT, FORWARDED_HEADERS_FROM, PROXY_PROTOCOL_FROM, SHARE_WITH, SSL_REDIRECT,
 };
@@ -18,7 +19,6 @@ use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::json;
 
-use crate::machine::api::until;
 use crate::process::postpone;
 
 const LABEL: &str = "app.kubernetes.io/name=ingress-nginx";

@@ -9,13 +9,13 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use k8s_openapi::api::core::v1::{Node, Secret};
 use kijabi_client::errors::message_of;
+use kijabi_lifecycle::machine::encryption;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::json;
 
 use super::arguments::API_SERVER;
 use super::{Cluster, OldCluster, k3s_config, names_in, names_in_pem, objects, served_range};
-use crate::machine::encryption;
 use crate::process::postpone;
 
 const NODE_FINALIZERS: [&str; 2] =

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use kijabi_lifecycle::machine::encryption;
 
 use super::arguments::Arguments;
 use super::{Cluster, OldCluster, names_in, objects, served_range};
 use crate::cli::machine::POD_NETWORK_CIDR;
-use crate::machine::encryption;
 
 /// The directory as the manifests refer to it.
 pub(super) const FOLDER: &str = "/etc/kubernetes";

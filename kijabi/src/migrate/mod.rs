@@ -23,15 +23,15 @@ use std::time::UNIX_EPOCH;
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::jiff::Timestamp;
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::backup;
+use kijabi_lifecycle::cluster::level;
+use kijabi_lifecycle::machine::settings::{Cluster, Settings};
+use kijabi_lifecycle::machine::{encryption, layout, sealed};
 use kijabi_server::backup::{Import, Source};
 use kijabi_snapshot::HashCheck;
 use x509_parser::extensions::GeneralName;
 
-use crate::backup::cluster as cluster_backup;
 use crate::cli::machine as flags;
-use crate::cluster::level;
-use crate::machine::settings::{Cluster, Settings};
-use crate::machine::{encryption, layout, sealed};
 
 pub(crate) use compare::compare;
 pub(crate) use ingress_nginx::take_ingress_settings;
@@ -84,7 +84,7 @@ impl OldCluster {
         Timestamp::from_second(seconds.try_into()?).context("the time of the old cluster's data")
     }
 
-    /// Imports its keys and stages its objects. Call [`cluster_backup::commit_staged`] once the
+    /// Imports its keys and stages its objects. Call [`backup::commit_staged`] once the
     /// settings are saved.
     pub(crate) fn take_over(&self, data: &Path, settings: &Settings) -> anyhow::Result<()> {
         let source = self.objects.open().context("the old cluster's objects")?;
@@ -93,9 +93,9 @@ impl OldCluster {
             check_alone(&source)?;
         }
         let mut found = None;
-        cluster_backup::staged(data, |staging| {
+        backup::staged(data, |staging| {
             // The old cluster may have taken writes after the snapshot.
-            cluster_backup::make_store(staging, &source, settings, is_snapshot)?;
+            backup::make_store(staging, &source, settings, is_snapshot)?;
             let survey = survey::Survey::of(&staging.join(layout::STORE_DIR))?;
             if !self.files.contains_key(encryption::FILE) {
                 survey.check()?;

@@ -6,14 +6,14 @@ use anyhow::Context as _;
 use kijabi_common::clock;
 use kijabi_common::table::columns;
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::cluster::kubeadm;
+use kijabi_lifecycle::machine::identity::NodeIdentity;
+use kijabi_lifecycle::machine::sealed::CertificateKey;
+use kijabi_lifecycle::machine::servers::Servers;
+use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::machine::{api, expiry, layout, service};
 
 use crate::cli::machine as flags;
-use crate::cluster::kubeadm;
-use crate::machine::identity::NodeIdentity;
-use crate::machine::sealed::CertificateKey;
-use crate::machine::servers::Servers;
-use crate::machine::settings::Settings;
-use crate::machine::{api, expiry, layout, service};
 use crate::run::turn;
 
 const DAY: u64 = 86_400;

@@ -11,19 +11,19 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::backup::{self, restore};
+use kijabi_lifecycle::cluster::access;
+use kijabi_lifecycle::cluster::survey::Survey;
+use kijabi_lifecycle::cluster::{cluster_info, key_sync};
+use kijabi_lifecycle::machine::configuration::Configuration;
+use kijabi_lifecycle::machine::servers::Servers;
+use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::machine::values::Values;
+use kijabi_lifecycle::machine::{address, api, expiry, layout, lock, service, store_args};
 use kijabi_pki::write_private;
 use kijabi_server::Member;
 
-use crate::backup::cluster::{self as cluster_backup, restore};
 use crate::cli::machine as flags;
-use crate::cluster::access;
-use crate::cluster::survey::Survey;
-use crate::cluster::{cluster_info, key_sync};
-use crate::machine::configuration::Configuration;
-use crate::machine::servers::Servers;
-use crate::machine::settings::Settings;
-use crate::machine::values::Values;
-use crate::machine::{address, api, expiry, layout, lock, service, store_args};
 use crate::process::confirm;
 use crate::run::fence;
 use crate::run::startup::Start;
@@ -38,8 +38,8 @@ pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
     let port = settings.plane()?.bind_port;
     address::check(&settings)?;
     let _alone = lock::hold_directory(&data, "another recovery is in progress")?;
-    let backup = cluster_backup::fetch(args.from_backup.as_ref(), args.moment, &data).await?;
-    let saved = backup.as_deref().map(|it| cluster_backup::check_own(it, &data)).transpose()?;
+    let backup = backup::fetch(args.from_backup.as_ref(), args.moment, &data).await?;
+    let saved = backup.as_deref().map(|it| backup::check_own(it, &data)).transpose()?;
     let survey = Survey::take(&data, Some(&settings)).await;
     let may_be_healthy = saved.is_some() || data.join(MARK).exists();
     check_alone(&survey, &settings.node_name, may_be_healthy)?;
@@ -66,11 +66,11 @@ pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
     if let Some(keys) = keys {
         keys.restore(&data)?;
     } else {
-        cluster_backup::commit_staged(&data)?;
+        backup::commit_staged(&data)?;
         copy_alone(&data, &settings).await?;
     }
     fence::forget(&data)?;
-    cluster_backup::replace_store(&data)?;
+    backup::replace_store(&data)?;
     let own = SocketAddr::new(settings.node_ip, port);
     Servers::new(&data, None, &settings.node_name).forget_all_but(own)?;
     if let Some(plane) = &mut settings.control_plane {
@@ -83,9 +83,9 @@ pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
     say(format_args!("[recover] starting the control plane"));
     service::resume(&data)?;
     let client = wait_until_settled(&data).await?;
-    cluster_backup::forget_old_machines(&client, &settings.node_name, now, false).await?;
+    backup::forget_old_machines(&client, &settings.node_name, now, false).await?;
     if settings.plane()?.backup.is_none()
-        && let Err(error) = cluster_backup::legacy::carry_over(&data).await
+        && let Err(error) = backup::legacy::carry_over(&data).await
     {
         say(format_args!("[recover] scheduled backups are not resumed: {error:#}"));
     }
@@ -115,7 +115,7 @@ fn ask(saved: Option<&str>) -> anyhow::Result<()> {
 async fn wait_until_settled(data: &Path) -> anyhow::Result<kube::Client> {
     let client = api::wait_for_api(data).await?;
     let settled = async || {
-        ensure!(!crate::machine::trial::exists(data), "they are still on trial");
+        ensure!(!kijabi_lifecycle::machine::trial::exists(data), "they are still on trial");
         Ok(())
     };
     api::until("the settings", data, settled).await?;
@@ -168,7 +168,7 @@ async fn copy_alone(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     if let Err(error) = unlist_api_servers(data).await {
         tracing::warn!("the lost API servers stay listed for some seconds: {error:#}");
     }
-    let copied = cluster_backup::copy_store(data, settings).await;
+    let copied = backup::copy_store(data, settings).await;
     member.shutdown().await;
     copied
 }
@@ -176,7 +176,7 @@ async fn copy_alone(data: &Path, settings: &Settings) -> anyhow::Result<()> {
 /// Nodes would go back to the lost API servers if those returned before their leases end.
 async fn unlist_api_servers(data: &Path) -> anyhow::Result<()> {
     let store = access::own_member(data).await?;
-    for server in store.below(cluster_backup::original::LEASES).await? {
+    for server in store.below(backup::original::LEASES).await? {
         store.delete(std::str::from_utf8(&server.key)?).await?;
     }
     Ok(())
@@ -204,8 +204,9 @@ async fn start_alone(data: &Path, settings: &Settings) -> anyhow::Result<Member>
 
 #[cfg(test)]
 mod tests {
+    use kijabi_lifecycle::cluster::survey::{LogEnd, Member, Status};
+
     use super::*;
-    use crate::cluster::survey::{LogEnd, Member, Status};
 
     #[test]
     fn a_later_term_counts_for_more_than_a_longer_log() {

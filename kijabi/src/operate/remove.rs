@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::cluster::access;
+use kijabi_lifecycle::cluster::cluster_info;
+use kijabi_lifecycle::machine::api;
+use kijabi_lifecycle::machine::settings::Settings;
 use kube::Api;
 use kube::api::DeleteParams;
 
 use crate::cli::machine as flags;
-use crate::cluster::access;
-use crate::cluster::cluster_info;
-use crate::machine::api;
-use crate::machine::settings::Settings;
 
 pub(crate) async fn remove(args: flags::Remove) -> anyhow::Result<()> {
     let (data, settings) = Settings::of_machine(&args.data.data_dir)?;

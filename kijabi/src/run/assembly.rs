@@ -14,13 +14,13 @@ use kijabi_agent::hollow;
 use kijabi_apiserver::ApiServer;
 use kijabi_common::supervisor::{OnError, supervise};
 use kijabi_common::tasks::Shutdown;
+use kijabi_lifecycle::machine::components::Controllers;
 use kijabi_server::config::Options;
 use kijabi_server::{Member, StartError};
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 use tokio::task::JoinSet;
 
-use crate::machine::components::Controllers;
 use crate::process::component;
 
 /// The names of roles in logs, metrics and health checks.

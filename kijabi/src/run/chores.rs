@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use kijabi_common::supervisor::Owner;
 use kijabi_common::tasks::Shutdown;
+use kijabi_lifecycle::cluster::{cluster_info, skew};
+use kijabi_lifecycle::machine::servers::Servers;
+use kijabi_lifecycle::machine::settings::Cluster;
 use kube::Client;
 
 use super::balancer::Balancer;
 use super::up;
-use crate::cluster::{cluster_info, skew};
-use crate::machine::servers::Servers;
-use crate::machine::settings::Cluster;
 
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
@@ -22,8 +22,14 @@ pub(super) fn owner() -> Owner {
 /// Rotates the process's log, and exports its memory.
 pub(super) fn tend_process(data: &std::path::Path, stop: &Shutdown) {
     let data = data.to_owned();
-    owner().spawn_until("log", stop, move || crate::machine::log_file::keep_small(data.clone()));
-    owner().spawn_until("allocator-metrics", stop, crate::machine::metrics::follow_allocator);
+    owner().spawn_until("log", stop, move || {
+        kijabi_lifecycle::machine::log_file::keep_small(data.clone())
+    });
+    owner().spawn_until(
+        "allocator-metrics",
+        stop,
+        kijabi_lifecycle::machine::metrics::follow_allocator,
+    );
 }
 
 /// Warns if this binary's version does not fit those of the API servers.
@@ -76,6 +82,6 @@ pub(super) fn publish_ranges(admin: Client, cluster: Cluster, stop: &Shutdown) {
 /// Keeps the metrics of this machine's certificates up to date.
 pub(super) fn follow_certificates(data: &std::path::Path, stop: &Shutdown) {
     let data = data.to_owned();
-    let follow = move || crate::machine::metrics::follow_certificates(data.clone());
+    let follow = move || kijabi_lifecycle::machine::metrics::follow_certificates(data.clone());
     owner().spawn_until("certificate-metrics", stop, follow);
 }

@@ -5,15 +5,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use kijabi_common::metrics::Component;
+use kijabi_lifecycle::kubeconfig;
+use kijabi_lifecycle::machine::components::Components;
+use kijabi_lifecycle::machine::disabled::{Disabled, HELM};
+use kijabi_lifecycle::machine::ingress::IngressPorts;
 use kijabi_pki::Pki;
 
 use super::assembly::Assembly;
 use super::failover::Paces;
 use super::{serving, up};
-use crate::kubeconfig;
-use crate::machine::components::Components;
-use crate::machine::disabled::{Disabled, HELM};
-use crate::machine::ingress::IngressPorts;
 
 /// The options for one machine's scheduler, controllers and ingress controller.
 pub(crate) struct ControlPlaneClients<'a> {
@@ -44,7 +44,7 @@ pub(super) fn installers(
     kijabi_addons::Options {
         client,
         identity,
-        manifests: data.join(crate::machine::layout::MANIFESTS_DIR),
+        manifests: data.join(kijabi_lifecycle::machine::layout::MANIFESTS_DIR),
         disabled: disabled.manifests(),
         installs_charts: !disabled.has(HELM),
         api_port,

@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Node;
+use kijabi_lifecycle::machine::address_state::{self, AddressState};
+use kijabi_lifecycle::machine::api;
+use kijabi_lifecycle::machine::identity::NodeIdentity;
+use kijabi_lifecycle::machine::settings::Settings;
 use kube::config::AuthInfo;
 use kube::{Api, Client};
 use tokio::time::timeout;
 
 use super::fence;
-use crate::machine::address_state::{self, AddressState};
-use crate::machine::api;
-use crate::machine::identity::NodeIdentity;
-use crate::machine::settings::Settings;
 
 /// Static pods start later by this much if the API does not answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);

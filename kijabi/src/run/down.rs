@@ -6,16 +6,16 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::cluster::survey::Survey;
+use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::machine::{layout, pid};
 
 use crate::cli;
-use crate::cluster::survey::Survey;
-use crate::machine::settings::Settings;
-use crate::machine::{layout, pid};
 
 /// Stops the cluster if it runs, and removes what it created outside its data directory.
 pub(crate) async fn down(args: cli::Down) -> anyhow::Result<()> {
     let data = &args.data.data_dir;
-    if !crate::machine::directory::is_kijabis(data) {
+    if !kijabi_lifecycle::machine::directory::is_kijabis(data) {
         say(format_args!("nothing to remove: {} is not a Kijabi data directory", data.display()));
         return Ok(());
     }
@@ -24,7 +24,7 @@ pub(crate) async fn down(args: cli::Down) -> anyhow::Result<()> {
     if was_running {
         warn_of_lost_quorum(data).await;
     }
-    crate::machine::offline::release(data).await;
+    kijabi_lifecycle::machine::offline::release(data).await;
     let agent = data.join(layout::AGENT_DIR);
     if agent.exists() {
         kijabi_agent::teardown(&agent).await.context("cannot remove the node's pods")?;

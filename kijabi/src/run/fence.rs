@@ -15,14 +15,13 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow};
 use futures::future::{join_all, try_join_all};
 use kijabi_common::clock;
+use kijabi_lifecycle::cluster::access;
+use kijabi_lifecycle::cluster::split::{self, RESPONSE_TIMEOUT};
+use kijabi_lifecycle::cluster::{discovery, peer_port};
+use kijabi_lifecycle::machine::address_state::{AddressState, KnownStore};
+use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::machine::{api, layout, pem};
 use tokio::time::{sleep, timeout};
-
-use crate::cluster::access;
-use crate::cluster::split::{self, RESPONSE_TIMEOUT};
-use crate::cluster::{discovery, peer_port};
-use crate::machine::address_state::{AddressState, KnownStore};
-use crate::machine::settings::Settings;
-use crate::machine::{api, layout, pem};
 
 const FILE: &str = "fenced";
 /// Part of the reason if the machine was fenced for another store. Earlier releases write it, too.

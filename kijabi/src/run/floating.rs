@@ -15,13 +15,13 @@ use k8s_openapi::api::coordination::v1::Lease;
 use kijabi_client::election::{Election, Pace};
 use kijabi_common::clock;
 use kijabi_common::tasks::Shutdown;
+use kijabi_lifecycle::cluster::access;
+use kijabi_lifecycle::machine::address_state::AddressState;
 use kijabi_network::floating::{hold_until, release};
 use kijabi_store_client::Connection;
 use kube::Api;
 
 use super::probe::{Health, Probe, RESPONSE_TIMEOUT};
-use crate::cluster::access;
-use crate::machine::address_state::AddressState;
 
 pub(crate) const LEASE: &str = "kijabi-floating-address";
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use kijabi_common::tasks::Shutdown;
+use kijabi_lifecycle::machine::api;
+use kijabi_lifecycle::machine::servers::Servers;
+use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::machine::side::Side;
 use kube::Client;
 
 use super::balancer::Balancer;
 use super::probe::{Health, Probe, RESPONSE_TIMEOUT};
-use crate::machine::api;
-use crate::machine::servers::Servers;
-use crate::machine::settings::Settings;
-use crate::machine::side::Side;
 
 /// How often a worker checks that it has a ready API server.
 const SEARCH_PAUSE: Duration = Duration::from_secs(5);

@@ -13,6 +13,12 @@ use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Secret};
 use kijabi_apiserver::ApiServer;
 use kijabi_common::backoff::Backoff;
+use kijabi_lifecycle::cluster::cluster_info::{self, CA_ANNOTATION, CA_KEY, CA_MAP};
+use kijabi_lifecycle::cluster::rotation::{Change, FAILED, Record, STAGE_ANNOTATION};
+use kijabi_lifecycle::cluster::{discovery, key_sync, rotation as record};
+use kijabi_lifecycle::machine::identity::{NodeIdentity, REFUSED};
+use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::machine::{api, encryption, layout, pem};
 use kijabi_pki::{Stage, write_private};
 use kube::api::{Patch, PatchParams};
 use kube::runtime::watcher;
@@ -21,12 +27,6 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::turn;
-use crate::cluster::cluster_info::{self, CA_ANNOTATION, CA_KEY, CA_MAP};
-use crate::cluster::rotation::{Change, FAILED, Record, STAGE_ANNOTATION};
-use crate::cluster::{discovery, key_sync, rotation as record};
-use crate::machine::identity::{NodeIdentity, REFUSED};
-use crate::machine::settings::Settings;
-use crate::machine::{api, encryption, layout, pem};
 
 const RETRY: Backoff = Backoff { min: Duration::from_millis(250), max: Duration::from_secs(15) };
 

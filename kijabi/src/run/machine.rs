@@ -13,6 +13,20 @@ use kijabi_agent::server::AdminHandler;
 use kijabi_common::metrics::Component;
 use kijabi_common::supervisor::OnError;
 use kijabi_common::tasks::Shutdown;
+use kijabi_lifecycle::backup::archiver;
+use kijabi_lifecycle::backup::shared::Backups;
+use kijabi_lifecycle::cluster::{key_sync, report};
+use kijabi_lifecycle::kubeconfig;
+use kijabi_lifecycle::machine::identity::NodeIdentity;
+use kijabi_lifecycle::machine::layout::{self, LAST_ERROR};
+use kijabi_lifecycle::machine::servers::Servers;
+use kijabi_lifecycle::machine::settings::{ControlPlane, Settings};
+use kijabi_lifecycle::machine::{
+    address, encryption, expiry, lease_identity, metrics, offline, public, store_args,
+    store_marker, trial,
+};
+use kijabi_lifecycle::program::receiver;
+use kijabi_lifecycle::program::watchdog::Watchdog;
 use kijabi_pki::{Pki, StorePki, write_private};
 use kijabi_server::config::{Options, TlsFiles};
 use tokio::net::TcpListener;
@@ -24,23 +38,9 @@ use super::reconfigure::{self, Follower};
 use super::{
     chores, cloned_node, failover, fence, floating, keys, moved, restored, startup, turn, up,
 };
-use crate::backup::cluster::archiver;
-use crate::backup::cluster::shared::Backups;
 use crate::cli;
 use crate::cli::machine as flags;
-use crate::cluster::{key_sync, report};
-use crate::kubeconfig;
-use crate::machine::identity::NodeIdentity;
-use crate::machine::layout::{self, LAST_ERROR};
-use crate::machine::servers::Servers;
-use crate::machine::settings::{ControlPlane, Settings};
-use crate::machine::{
-    address, encryption, expiry, lease_identity, metrics, offline, public, store_args,
-    store_marker, trial,
-};
 use crate::process::logging;
-use crate::program::receiver;
-use crate::program::watchdog::Watchdog;
 
 /// An administrator's kubeconfig that works on any machine of the cluster, through its local address.
 const LOCAL_KUBECONFIG: &str = "local.conf";
@@ -55,9 +55,9 @@ struct Persistent {
 /// Runs the machine until `shutdown`, or until a role fails.
 pub(crate) async fn run(args: flags::Run, shutdown: Shutdown) -> anyhow::Result<()> {
     let data = layout::folder(&Settings::of_machine(&args.data.data_dir)?.0)?;
-    let claim = crate::machine::pid::claim(&data)?;
+    let claim = kijabi_lifecycle::machine::pid::claim(&data)?;
     let _ = std::fs::remove_file(data.join(LAST_ERROR));
-    if let Err(error) = crate::program::discard_staged(&data).await {
+    if let Err(error) = kijabi_lifecycle::program::discard_staged(&data).await {
         tracing::warn!("a staged program stays: {error:#}");
     }
     let (leave, mut is_due) = (shutdown.child(), false);
@@ -217,10 +217,10 @@ async fn may_serve(data: &Path, settings: &Settings) -> anyhow::Result<()> {
         tracing::warn!("cannot record the store's members: {error:#}");
     }
     fence::check_ca(data, settings).await?;
-    crate::cluster::level::check(data).await?;
-    crate::cluster::level::raise_if_pending(data).await?;
+    kijabi_lifecycle::cluster::level::check(data).await?;
+    kijabi_lifecycle::cluster::level::raise_if_pending(data).await?;
     if settings.restored_from.is_some() && !data.join(layout::ADMIN_KUBECONFIG).exists() {
-        crate::cluster::kubeadm::withdraw_upload(data).await?;
+        kijabi_lifecycle::cluster::kubeadm::withdraw_upload(data).await?;
     }
     key_sync::catch_up(data, settings).await;
     Follower::new(data, settings).catch_up().await;
@@ -325,7 +325,7 @@ async fn start_control_plane_clients(
         roles.start("archive", (data.to_owned(), archive), archiver::run);
     }
     chores::publish_ranges(admin.clone(), settings.cluster.clone(), stop);
-    crate::backup::cluster::node_marks::restore(&admin, data, settings).await;
+    kijabi_lifecycle::backup::node_marks::restore(&admin, data, settings).await;
     chores::label_node(admin.clone(), settings.node_name.clone(), stop);
     let serving =
         pki.node_serving(&settings.node_name, &settings.addresses().iter().collect::<Vec<_>>())?;
@@ -415,7 +415,7 @@ fn start_agent(
     let bind = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), settings.kubelet_port).into();
     config.server = Some(files.server(bind));
     settings.disable.apply(&mut config);
-    let given = crate::machine::components::Components::load(data)?;
+    let given = kijabi_lifecycle::machine::components::Components::load(data)?;
     config.settings = given.kubelet;
     config.masquerades_ipv6 = given.ipv6_masquerade;
     config.cloud = settings.cloud.clone();

@@ -14,6 +14,14 @@ use anyhow::Context as _;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::ip::OfFamily as _;
+use kijabi_lifecycle::cluster::access;
+use kijabi_lifecycle::cluster::survey::other_endpoints;
+use kijabi_lifecycle::cluster::{cluster_info, peer_port};
+use kijabi_lifecycle::machine::address_state::AddressState;
+use kijabi_lifecycle::machine::api;
+use kijabi_lifecycle::machine::servers::Servers;
+use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::machine::side::Side;
 use kijabi_store_client::Connection;
 use kube::api::ListParams;
 use kube::{Api, Client};
@@ -22,14 +30,6 @@ use tokio::time::{sleep, timeout};
 
 use super::balancer::Balancer;
 use super::probe::{Health, Probe, RESPONSE_TIMEOUT};
-use crate::cluster::access;
-use crate::cluster::survey::other_endpoints;
-use crate::cluster::{cluster_info, peer_port};
-use crate::machine::address_state::AddressState;
-use crate::machine::api;
-use crate::machine::servers::Servers;
-use crate::machine::settings::Settings;
-use crate::machine::side::Side;
 
 /// An update first waits for silence at the old address.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -44,7 +44,7 @@ impl Probe {
     /// Servers are verified against this CA.
     pub(crate) fn new(ca_pem: &str) -> anyhow::Result<Self> {
         Ok(Self {
-            ca_der: crate::machine::pem::certificates(ca_pem)?,
+            ca_der: kijabi_lifecycle::machine::pem::certificates(ca_pem)?,
             clients: Mutex::default(),
             round_trips: RoundTrips::new(),
         })
@@ -104,7 +104,7 @@ impl Probe {
         config.connect_timeout = Some(ROUND_TRIP_MAX);
         // The next probe is the retry.
         config.default_retry = false;
-        let client = crate::machine::api::plain_client(&config)?;
+        let client = kijabi_lifecycle::machine::api::plain_client(&config)?;
         clients.insert(server, client.clone());
         Ok(client)
     }

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use kijabi_common::clock;
+use kijabi_lifecycle::backup::setting as backup_setting;
+use kijabi_lifecycle::cluster::rollout::{Rollout, Slot, TURN_TIMEOUT};
+use kijabi_lifecycle::cluster::voters;
+use kijabi_lifecycle::machine::applied::{Applied, Document};
+use kijabi_lifecycle::machine::configuration::Configuration;
+use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::machine::{api, table, trial, values};
+use kijabi_lifecycle::program::guard;
 use tokio::time::{sleep, timeout};
 
 use super::validate;
-use crate::backup::cluster::setting as backup_setting;
-use crate::cluster::rollout::{Rollout, Slot, TURN_TIMEOUT};
-use crate::cluster::voters;
-use crate::machine::applied::{Applied, Document};
-use crate::machine::configuration::Configuration;
-use crate::machine::settings::Settings;
-use crate::machine::{api, table, trial, values};
-use crate::program::guard;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the roles must have run. Load balancers need a moment, too, before the next machine stops.
@@ -37,7 +37,7 @@ pub(super) fn bound_trial(data: &Path) {
         std::thread::sleep(TRIAL_TIMEOUT);
         if trial::exists(&data) && !trial::is_ordered(&data) {
             trial::fail(&data, &anyhow::anyhow!("the machine hangs with the new settings"));
-            if let Err(error) = crate::program::receiver::execute_own() {
+            if let Err(error) = kijabi_lifecycle::program::receiver::execute_own() {
                 tracing::error!("{error:#}");
             }
         }
@@ -74,7 +74,7 @@ async fn works(data: &Path, settings: &Settings, since: jiff::Timestamp) -> anyh
 
 /// Fails while the quorum depends on this machine, or an upgrade is in progress on it.
 pub(crate) async fn may_restart(data: &Path, settings: &Settings) -> anyhow::Result<()> {
-    drop(crate::program::lock(data, Duration::ZERO).await?);
+    drop(kijabi_lifecycle::program::lock(data, Duration::ZERO).await?);
     voters::check_restart(data, settings).await
 }
 

@@ -59,5 +59,11 @@ pub(super) async fn node_is_lost(client: &Client, name: &str) {
 
 async fn revision(nodes: &Api<Node>, fields: &str) -> Option<i64> {
     let list = async || Ok(nodes.list(&ListParams::default().fields(fields)).await?);
-    crate::machine::api::until_done(list).await.ok()?.metadata.resource_version?.parse().ok()
+    kijabi_lifecycle::machine::api::until_done(list)
+        .await
+        .ok()?
+        .metadata
+        .resource_version?
+        .parse()
+        .ok()
 }

@@ -7,13 +7,12 @@ use std::path::PathBuf;
 
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Node;
+use kijabi_lifecycle::machine::address_state::AddressState;
+use kijabi_lifecycle::machine::{api, side};
 use kijabi_model::well_known::CONTROL_PLANE;
 use kube::api::ListParams;
 use kube::runtime::watcher::{Config, Event};
 use kube::{Api, Client};
-
-use crate::machine::address_state::AddressState;
-use crate::machine::{api, side};
 
 const ADDRESSES_MAX: usize = 64;
 

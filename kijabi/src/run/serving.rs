@@ -16,6 +16,7 @@ use hyper_util::service::TowerToHyperService;
 use kijabi_common::metrics::{self, Component};
 use kijabi_common::supervisor::{self, Owner};
 use kijabi_common::tasks::{self, Shutdown};
+use kijabi_lifecycle::kubeconfig;
 use kijabi_net::shares::{Shares, host};
 use kijabi_net::tls::{self, Identity};
 use serde_json::{Value, json};
@@ -24,7 +25,6 @@ use tokio_rustls::TlsAcceptor;
 
 use super::assembly;
 use crate::cli::serving::ServingFlags;
-use crate::kubeconfig;
 
 /// A component's default port.
 #[derive(Clone, Copy, Debug)]

@@ -7,15 +7,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use kijabi_lifecycle::machine::applied::Applied;
+use kijabi_lifecycle::machine::configuration::Configuration;
+use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::machine::values::{self, File, Values};
+use kijabi_lifecycle::machine::{key_files, layout, pid, store_marker, table};
 use tracing::subscriber::{NoSubscriber, with_default};
 
 use super::validate;
 use crate::cli;
-use crate::machine::applied::Applied;
-use crate::machine::configuration::Configuration;
-use crate::machine::settings::Settings;
-use crate::machine::values::{self, File, Values};
-use crate::machine::{key_files, layout, pid, store_marker, table};
 
 /// The choice between each file and its cached copy.
 pub(crate) struct Start {
@@ -105,7 +105,7 @@ pub(crate) fn check(data: &Path) -> anyhow::Result<Vec<anyhow::Error>> {
     settings.cluster.service_ranges()?;
     grace_period(settings)?;
     if let Some(schedule) = &plane.backup {
-        crate::backup::cluster::every(&schedule.every).context("backup in machine.yaml")?;
+        kijabi_lifecycle::backup::every(&schedule.every).context("backup in machine.yaml")?;
     }
     let start = Start::of(&now, &Values::new())?;
     if !start.is_running() {

@@ -9,15 +9,15 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use kijabi_common::clock;
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::cluster::rollout::{Rollout, Slot, TURN_TIMEOUT, is_full};
+use kijabi_lifecycle::cluster::survey::{Member, Survey};
+use kijabi_lifecycle::cluster::voters::{self, Effect};
+use kijabi_lifecycle::machine::api::{CLUSTER_POLL, CLUSTER_TIMEOUT, VERIFY_TIMEOUT};
+use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::machine::{expiry, trial};
 use tokio::time::sleep;
 
 use super::reconfigure;
-use crate::cluster::rollout::{Rollout, Slot, TURN_TIMEOUT, is_full};
-use crate::cluster::survey::{Member, Survey};
-use crate::cluster::voters::{self, Effect};
-use crate::machine::api::{CLUSTER_POLL, CLUSTER_TIMEOUT, VERIFY_TIMEOUT};
-use crate::machine::settings::Settings;
-use crate::machine::{expiry, trial};
 
 const RENEWAL_RETRY: Duration = Duration::from_secs(60);
 

@@ -13,6 +13,11 @@ use kijabi_common::ip::{Dual, IpNet};
 use kijabi_common::metrics::Component;
 use kijabi_common::supervisor::OnError;
 use kijabi_common::tasks::Shutdown;
+use kijabi_lifecycle::kubeconfig;
+use kijabi_lifecycle::machine::layout::{
+    ADMIN_KUBECONFIG, AGENT_DIR, HISTORY_DIR, PKI_DIR, STORE_DIR, folder, store_socket,
+};
+use kijabi_lifecycle::machine::{address, metrics, pid};
 use kijabi_model::well_known::CONTROL_PLANE;
 use kijabi_pki::{Pki, write_private};
 use kijabi_server::config::Options;
@@ -23,11 +28,6 @@ use serde_json::json;
 use super::assembly::Assembly;
 use super::clients::{self, ControlPlaneClients};
 use crate::cli;
-use crate::kubeconfig;
-use crate::machine::layout::{
-    ADMIN_KUBECONFIG, AGENT_DIR, HISTORY_DIR, PKI_DIR, STORE_DIR, folder, store_socket,
-};
-use crate::machine::{address, metrics, pid};
 use crate::process::component;
 
 /// The ingress controller's user name.
@@ -42,8 +42,8 @@ pub(crate) async fn up(args: cli::Up, shutdown: Shutdown) -> anyhow::Result<()> 
     super::privileges::check(&args)?;
     let data = folder(&args.data.data_dir)?;
     let node_name = args.node_name.clone().unwrap_or_else(component::host_name);
-    crate::machine::layout::check_keys(&data, false)?;
-    crate::machine::expiry::remove_postdated(&data)?;
+    kijabi_lifecycle::machine::layout::check_keys(&data, false)?;
+    kijabi_lifecycle::machine::expiry::remove_postdated(&data)?;
     // It outlives the store, whose own lock keeps out a second process until then.
     let mut claim = None;
     Assembly::run(OnError::Return, &shutdown, async |roles| {
@@ -135,7 +135,7 @@ async fn start_clients(
     control_plane.start(roles).await?;
     let admin = kubeconfig::client(&pki.admin_kubeconfig()?).await?;
     // A simulated cluster has only Kubernetes' kinds, unless it is given manifests.
-    if args.hollow == 0 || data.join(crate::machine::layout::MANIFESTS_DIR).exists() {
+    if args.hollow == 0 || data.join(kijabi_lifecycle::machine::layout::MANIFESTS_DIR).exists() {
         let port = api.local_addr().port();
         let (client, name) = (admin.clone(), node_name.to_owned());
         roles.start_installers(clients::installers(client, name, data, &args.disabled, port));

@@ -4,13 +4,13 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, ensure};
+use kijabi_lifecycle::machine::configuration::Configuration;
+use kijabi_lifecycle::machine::settings::Archive;
+use kijabi_lifecycle::machine::values::{self, File, Values};
+use kijabi_lifecycle::machine::{address, layout, store_args, table};
 
 use super::assembly;
 use crate::cli::kube::apiserver_args;
-use crate::machine::configuration::Configuration;
-use crate::machine::settings::Archive;
-use crate::machine::values::{self, File, Values};
-use crate::machine::{address, layout, store_args, table};
 
 /// Applies the edits to `now`. The error names the setting that cannot work on this machine.
 pub(crate) fn changed(now: Configuration, edits: &Values) -> anyhow::Result<Configuration> {

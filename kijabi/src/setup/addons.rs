@@ -8,13 +8,13 @@ use k8s_openapi::api::core::v1::Service;
 use kijabi_addons::takeover;
 use kijabi_agent::components::{ADDON_IMAGE, AGENT_LABEL, DESCRIPTION, DNS, PROXY};
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::machine::{disabled, layout};
 use kijabi_network::dns::STANDBY_PORT;
 use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::machine::settings::Settings;
-use crate::machine::{disabled, layout};
 use crate::process::postpone;
 
 /// Takes over the manifests and HelmCharts of the k3s server in this directory.

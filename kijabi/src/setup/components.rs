@@ -5,14 +5,14 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::machine::components::{Components, Controllers};
+use kijabi_lifecycle::machine::node_flags::CONTROL_PLANE_TAINT;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::cli::machine::Machine;
-use crate::machine::components::{Components, Controllers};
-use crate::machine::node_flags::CONTROL_PLANE_TAINT;
 
 const MAP: &str = "kubeadm-config";
 const KEY: &str = "components";

@@ -8,16 +8,15 @@ use futures::future::join_all;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::terminal::say;
 use kijabi_credentials::BootstrapToken;
+use kijabi_lifecycle::cluster::discovery::bootstrap_client;
+use kijabi_lifecycle::cluster::report;
+use kijabi_lifecycle::machine::reachability::{self, Port, Target};
+use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::machine::{address, api, nat, store_args};
 use kijabi_network::Backend;
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt as _};
 use tokio::time::timeout;
-
-use crate::cluster::discovery::bootstrap_client;
-use crate::cluster::report;
-use crate::machine::reachability::{self, Port, Target};
-use crate::machine::settings::Settings;
-use crate::machine::{address, api, nat, store_args};
 
 /// The name for `--ignore-preflight-errors`.
 const CHECK: &str = "Network";

@@ -7,19 +7,19 @@ use anyhow::{Context as _, ensure};
 use kijabi_bucket::{Location, Variables};
 use kijabi_common::ip::{Dual, OfFamily as _};
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::backup::{self, retention};
+use kijabi_lifecycle::cluster::handover::{self, Handover};
+use kijabi_lifecycle::machine::components::{self, Components, SCHEDULER_FILE};
+use kijabi_lifecycle::machine::configuration::Configuration;
+use kijabi_lifecycle::machine::settings::{Archive, Cluster, ControlPlane, Schedule, Settings};
+use kijabi_lifecycle::machine::table::{self, Form, SCHEDULER};
+use kijabi_lifecycle::machine::values::{File, Values};
+use kijabi_lifecycle::machine::{address, api, pid, public};
 use kijabi_network::Backend;
 use serde_json::{Value, json};
 
-use crate::backup::cluster::{self as cluster_backup, retention};
 use crate::cli::kube::{EMPTY_COUNTS, apiserver_args};
 use crate::cli::machine::{self as flags, Init, Machine};
-use crate::cluster::handover::{self, Handover};
-use crate::machine::components::{self, Components, SCHEDULER_FILE};
-use crate::machine::configuration::Configuration;
-use crate::machine::settings::{Archive, Cluster, ControlPlane, Schedule, Settings};
-use crate::machine::table::{self, Form, SCHEDULER};
-use crate::machine::values::{File, Values};
-use crate::machine::{address, api, pid, public};
 use crate::process::component;
 use crate::run::validate;
 
@@ -113,7 +113,7 @@ fn destination(flag: &str, given: &Location) -> anyhow::Result<(Location, Variab
 
 pub(super) fn control_plane(machine: &Machine) -> anyhow::Result<ControlPlane> {
     let schedule = |folder: &Location| {
-        cluster_backup::every(&machine.backup_every).context("--backup-every")?;
+        backup::every(&machine.backup_every).context("--backup-every")?;
         let ((folder, s3), every) =
             (destination("--backup-dir", folder)?, machine.backup_every.clone());
         anyhow::Ok(Schedule { folder, s3, every, keep: machine.backup_keep })
@@ -226,7 +226,7 @@ pub(super) fn of_backup(
     machine: &Machine,
     settings: &Settings,
 ) -> anyhow::Result<Values> {
-    let saved = cluster_backup::verify(backup)?;
+    let saved = backup::verify(backup)?;
     let text = saved.text(handover::NAME).unwrap_or_else(|| {
         say(format_args!(
             "[WARNING] this backup is of an earlier release, which did not save --apiserver-arg, --etcd-arg, \
@@ -237,7 +237,7 @@ pub(super) fn of_backup(
     let handover: Handover = serde_json::from_str(text).context(handover::NAME)?;
     handover.warn_of_differences();
     let Handover { mut values, mut left_out, backups_to, archived_to, .. } = handover;
-    let is_copy = cluster_backup::original::is_waived(&machine.ignore_preflight_errors);
+    let is_copy = backup::original::is_waived(&machine.ignore_preflight_errors);
     if let Some(folder) = backups_to.filter(|_| is_copy) {
         warn_not_resumed(machine, &folder);
     }
@@ -301,8 +301,8 @@ pub(super) async fn edits(
         let mut before = now.settings.plane()?.backup.clone();
         if pid::is_up(&now.data) {
             // This machine's copy is old if it has just been off.
-            let read = api::until_done(async || cluster_backup::setting::read(&now.data).await);
-            before = cluster_backup::setting::longest(read.await?, before);
+            let read = api::until_done(async || backup::setting::read(&now.data).await);
+            before = backup::setting::longest(read.await?, before);
         }
         complete_schedule(&machine, &mut plane, before.as_ref());
         if let Some(new) = &mut plane.backup

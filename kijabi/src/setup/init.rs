@@ -11,25 +11,25 @@ use kijabi_common::clock;
 use kijabi_common::ip::Dual;
 use kijabi_common::terminal::say;
 use kijabi_credentials::BootstrapToken;
+use kijabi_lifecycle::backup;
+use kijabi_lifecycle::backup::original;
+use kijabi_lifecycle::cluster::{bootstrap_token, discovery, kubeadm, level};
+use kijabi_lifecycle::machine::address;
+use kijabi_lifecycle::machine::api::{ready, until, until_done, wait_for_api};
+use kijabi_lifecycle::machine::applied::Applied;
+use kijabi_lifecycle::machine::configuration::Configuration;
+use kijabi_lifecycle::machine::ingress::IngressPorts;
+use kijabi_lifecycle::machine::node_flags::CONTROL_PLANE_TAINT;
+use kijabi_lifecycle::machine::sealed::CertificateKey;
+use kijabi_lifecycle::machine::settings::{ControlPlane, Settings};
+use kijabi_lifecycle::machine::{encryption, layout, lock, service};
 use kijabi_network::Backend;
 use kube::{Api, Client};
 
 use super::converge::{self, Reach};
 use super::preflight::{self, Plan};
 use super::{addons, components, from_flags, prune};
-use crate::backup::cluster as cluster_backup;
-use crate::backup::cluster::original;
 use crate::cli::machine as flags;
-use crate::cluster::{bootstrap_token, discovery, kubeadm, level};
-use crate::machine::address;
-use crate::machine::api::{ready, until, until_done, wait_for_api};
-use crate::machine::applied::Applied;
-use crate::machine::configuration::Configuration;
-use crate::machine::ingress::IngressPorts;
-use crate::machine::node_flags::CONTROL_PLANE_TAINT;
-use crate::machine::sealed::CertificateKey;
-use crate::machine::settings::{ControlPlane, Settings};
-use crate::machine::{encryption, layout, lock, service};
 use crate::migrate as takeover;
 use crate::run::{failover, up};
 
@@ -114,12 +114,11 @@ async fn populate(
     if let Some(saved) = &settings.restored_from {
         let saved = saved.parse().context("the time of the backup")?;
         if may_delete_nodes {
-            cluster_backup::forget_old_machines(client, &settings.node_name, saved, !is_new)
-                .await?;
+            backup::forget_old_machines(client, &settings.node_name, saved, !is_new).await?;
         } else {
             say(format_args!("[takeover] until then, the Nodes of the other servers stay"));
         }
-        if let Some(old) = cluster_backup::legacy::drop_restored(data).await? {
+        if let Some(old) = backup::legacy::drop_restored(data).await? {
             from_flags::warn_not_resumed(&args.machine, &old.folder.to_string());
         }
     } else if settings.plane()?.store_joins.is_empty() {
@@ -131,7 +130,7 @@ async fn populate(
     }
     // An interrupted first run has not described the cluster yet.
     if args.from_backup.is_none() && (is_new || kubeadm::cluster(client).await.is_err()) {
-        cluster_backup::shared::begin_local(data).await?;
+        backup::shared::begin_local(data).await?;
     }
     Ok(())
 }
@@ -183,7 +182,7 @@ fn configure(
     let saved = saved.or_else(|| Applied::load(data).started_with.filter(|_| has_run));
     let saved = saved.unwrap_or_default();
     if let Some(plane) = &mut settings.control_plane {
-        let schedule = cluster_backup::setting::of(&saved)?;
+        let schedule = backup::setting::of(&saved)?;
         from_flags::complete_schedule(machine, plane, schedule.as_ref());
     }
     let all = from_flags::for_new_machine(machine, data, settings, saved)?;
@@ -224,7 +223,7 @@ async fn repeat(
     ensure!(now.is_master(), "{} belongs to a worker: repeat `kijabi join`", data.display());
     let source = match old {
         Some(old) => Some(old.time()?.to_string()),
-        None => backup.map(cluster_backup::describe).transpose()?.map(|it| it.time),
+        None => backup.map(backup::describe).transpose()?.map(|it| it.time),
     };
     ensure!(
         source.is_none() || source == now.settings.restored_from,
@@ -244,7 +243,7 @@ async fn repeat(
     let edits = from_flags::edits(&args.machine, Some(args), &now).await?;
     check_detector(args, now.clone().changed(&edits)?.settings.plane()?)?;
     if !args.machine.dry_run {
-        cluster_backup::commit_staged(data)?;
+        backup::commit_staged(data)?;
     }
     converge::repeat(&args.machine, &now, edits, Reach::ClusterIfNew).await
 }
@@ -260,7 +259,7 @@ fn check_detector(args: &flags::Init, plane: &ControlPlane) -> anyhow::Result<()
 /// Fills the data directory, unless an earlier run has, and returns the machine's settings.
 async fn prepare(args: &flags::Init, data: &Path) -> anyhow::Result<Settings> {
     let old = takeover::find(args)?;
-    let backup = cluster_backup::fetch(args.from_backup.as_ref(), args.moment, data).await?;
+    let backup = backup::fetch(args.from_backup.as_ref(), args.moment, data).await?;
     let (old, backup) = (old.as_ref(), backup.as_deref());
     if Settings::load(data)?.is_some() {
         repeat(args, data, old, backup).await?;
@@ -270,11 +269,11 @@ async fn prepare(args: &flags::Init, data: &Path) -> anyhow::Result<Settings> {
     let mut all = configure(args, data, old, backup)?;
     let _held = lock::hold(data)?;
     check_others(args, &all, backup).await?;
-    cluster_backup::destination::forget_all(data);
+    backup::destination::forget_all(data);
     match (backup, old) {
         (Some(backup), _) => {
             let ignored = &args.machine.ignore_preflight_errors;
-            let resumed = cluster_backup::restore::on_new_machine(backup, &all, ignored).await?;
+            let resumed = backup::restore::on_new_machine(backup, &all, ignored).await?;
             if let Some(plane) = &mut all.settings.control_plane {
                 from_flags::complete_schedule(&args.machine, plane, resumed.schedule.as_ref());
                 from_flags::complete_archive(plane, resumed.archive.as_ref());
@@ -282,15 +281,15 @@ async fn prepare(args: &flags::Init, data: &Path) -> anyhow::Result<Settings> {
             }
         }
         (None, Some(old)) => old.take_over(data, &all.settings)?,
-        (None, None) => cluster_backup::reject_leftovers(data)?,
+        (None, None) => backup::reject_leftovers(data)?,
     }
     if args.secrets_encryption {
         encryption::ensure(&data.join(layout::PKI_DIR))?;
     }
-    let schedule = cluster_backup::setting::shown(all.settings.plane()?.backup.as_ref());
+    let schedule = backup::setting::shown(all.settings.plane()?.backup.as_ref());
     Applied::at(None, Some(schedule)).save(data)?;
     all.save()?;
-    cluster_backup::commit_staged(data)?;
+    backup::commit_staged(data)?;
     if backup.is_none() && args.machine.backup_dir.is_none() {
         let place = data.join("backups");
         say(format_args!(
@@ -334,8 +333,8 @@ pub(crate) fn join_command(
 }
 
 /// A backup's description with the flags applied. A script may repeat the cluster's CIDRs.
-fn restored(args: &flags::Init, backup: &Path) -> anyhow::Result<cluster_backup::Description> {
-    let mut saved = cluster_backup::describe(backup)?;
+fn restored(args: &flags::Init, backup: &Path) -> anyhow::Result<backup::Description> {
+    let mut saved = backup::describe(backup)?;
     for (flag, given, own) in [
         ("pod-network-cidr", &args.pod_network_cidr, &saved.cluster.pod_network_cidr),
         ("service-cidr", &args.service_cidr, &saved.cluster.service_cidr),
@@ -429,7 +428,7 @@ pub(crate) async fn start_and_wait(
     is_new: bool,
 ) -> anyhow::Result<Client> {
     let since = is_new.then(kijabi_client::time::now);
-    if crate::machine::pid::running(data).is_none() {
+    if kijabi_lifecycle::machine::pid::running(data).is_none() {
         service::start(data, machine.detached)?;
     }
     let client = wait_for_api(data).await?;

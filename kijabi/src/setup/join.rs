@@ -13,6 +13,20 @@ use kijabi_common::clock;
 use kijabi_common::ip::{self, Dual, OfFamily as _};
 use kijabi_common::terminal::say;
 use kijabi_credentials::BootstrapToken;
+use kijabi_lifecycle::backup::setting as backup_setting;
+use kijabi_lifecycle::cluster::discovery::{self, Trust, bootstrap_client};
+use kijabi_lifecycle::cluster::handover::Handover;
+use kijabi_lifecycle::cluster::{kubeadm, skew};
+use kijabi_lifecycle::machine::api::{
+    CLUSTER_POLL, VERIFY_TIMEOUT, api_client, first_ready, readiness,
+};
+use kijabi_lifecycle::machine::applied::Applied;
+use kijabi_lifecycle::machine::configuration::Configuration;
+use kijabi_lifecycle::machine::csr::{self, Purpose};
+use kijabi_lifecycle::machine::identity::NodeIdentity;
+use kijabi_lifecycle::machine::servers::{self, Servers};
+use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::machine::{address, layout, service, table};
 use kijabi_model::version::Level;
 use kube::api::ListParams;
 use kube::config::AuthInfo;
@@ -24,19 +38,7 @@ use super::init::{self, start_and_wait};
 use super::preflight::{self, Plan};
 use super::store_member::join_store;
 use super::{components, from_flags, prune};
-use crate::backup::cluster::setting as backup_setting;
 use crate::cli::machine as flags;
-use crate::cluster::discovery::{self, Trust, bootstrap_client};
-use crate::cluster::handover::Handover;
-use crate::cluster::{kubeadm, skew};
-use crate::machine::api::{CLUSTER_POLL, VERIFY_TIMEOUT, api_client, first_ready, readiness};
-use crate::machine::applied::Applied;
-use crate::machine::configuration::Configuration;
-use crate::machine::csr::{self, Purpose};
-use crate::machine::identity::NodeIdentity;
-use crate::machine::servers::{self, Servers};
-use crate::machine::settings::Settings;
-use crate::machine::{address, layout, service, table};
 
 const DEFAULT_PORT: u16 = 6443;
 const NO_SERVERS: &str = "the service default/kubernetes has no endpoints";
@@ -76,7 +78,7 @@ pub(crate) async fn join(mut args: flags::Join) -> anyhow::Result<()> {
         }
         init::link_kubeconfig(&data, &machine.admin_kubeconfig)?;
     } else {
-        if crate::machine::pid::running(&data).is_none() {
+        if kijabi_lifecycle::machine::pid::running(&data).is_none() {
             service::start(&data, machine.detached)?;
         }
         let server = ([127, 0, 0, 1], settings.local_api_port).into();
@@ -152,7 +154,7 @@ async fn follow_cluster(
     }
     settings.api_servers = vec![server];
     settings.save(data)?;
-    crate::machine::pid::stop_running(data).await?;
+    kijabi_lifecycle::machine::pid::stop_running(data).await?;
     servers.forget_all_but(server)?;
     say(format_args!("[join] the cluster is at {server} now"));
     Ok(())
@@ -162,7 +164,7 @@ async fn follow_cluster(
 async fn stop_if_unregistered(args: &flags::Join, data: &Path, name: &str) -> anyhow::Result<()> {
     let nodes: Api<Node> = Api::all(NodeIdentity::new(data).client(resolve(&args.server).await?)?);
     if matches!(nodes.get_opt(name).await, Ok(None)) {
-        crate::machine::pid::stop_running(data).await?;
+        kijabi_lifecycle::machine::pid::stop_running(data).await?;
     }
     Ok(())
 }
@@ -190,7 +192,7 @@ async fn take_address(
         (new, second, given.is_none());
     address::check(settings)?;
     settings.save(data)?;
-    crate::machine::pid::stop_running(data).await?;
+    kijabi_lifecycle::machine::pid::stop_running(data).await?;
     say(format_args!("[join] this node's address is {new} now"));
     Ok(())
 }
@@ -214,7 +216,7 @@ async fn replace_expired_certificate(
     let client = bootstrap_client(&server, &ca_pem, &args.token.parse()?)?;
     identity.put_client(&csr::sign(&client, node, Purpose::Client).await?, &ca_pem)?;
     say(format_args!("[join] the cluster has replaced this node's expired certificate"));
-    crate::machine::pid::stop_running(data).await?;
+    kijabi_lifecycle::machine::pid::stop_running(data).await?;
     Ok(())
 }
 
@@ -362,7 +364,7 @@ async fn examine(args: &flags::Join, data: &Path) -> anyhow::Result<Examined> {
 /// The one-time setup before the machine's roles start.
 async fn prepare(args: &flags::Join, data: &Path) -> anyhow::Result<()> {
     let Examined { mut all, server, ca_pem, client, applied } = examine(args, data).await?;
-    let _held = crate::machine::lock::hold(data)?;
+    let _held = kijabi_lifecycle::machine::lock::hold(data)?;
     let settings = &mut all.settings;
     let (token, ignored) = (args.token.parse()?, &args.machine.ignore_preflight_errors);
     if args.control_plane {
@@ -378,7 +380,7 @@ async fn prepare(args: &flags::Join, data: &Path) -> anyhow::Result<()> {
         settings.api_servers = servers;
         join_store(args, data, &client, settings).await?;
         applied.save(data)?;
-        crate::backup::cluster::destination::forget_all(data);
+        kijabi_lifecycle::backup::destination::forget_all(data);
     } else {
         let signed = csr::sign(&client, &settings.node_name, Purpose::Client).await?;
         let node = node_client(&server, &ca_pem, &signed)?;

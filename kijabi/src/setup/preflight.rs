@@ -9,8 +9,7 @@ use kijabi_agent::containerd::{self, Paths, extra, registries};
 use kijabi_agent::packages::{self, Package};
 use kijabi_common::ip::Family;
 use kijabi_common::terminal::say;
-
-use crate::machine::api;
+use kijabi_lifecycle::machine::api;
 
 /// The environment file of the systemd unit.
 const ENVIRONMENT_FILE: &str = "/etc/default/kijabi";
@@ -40,7 +39,7 @@ pub(crate) struct Plan<'a> {
     /// The prefix lengths of a node's IPv4 and IPv6 range, unless the cluster has them already.
     pub(crate) node_prefixes: Option<(u8, u8)>,
     /// The settings that the machine's network is checked against.
-    pub(crate) network: Option<&'a crate::machine::settings::Settings>,
+    pub(crate) network: Option<&'a kijabi_lifecycle::machine::settings::Settings>,
 }
 
 /// Runs all checks. The error lists every failure that is not ignored.
@@ -51,7 +50,7 @@ pub(crate) fn check(plan: &Plan<'_>, ignored: &[String]) -> anyhow::Result<()> {
 /// For a cluster's first machine: an error if the addresses for its clients are in use. A restore or a
 /// migration keeps its cluster's endpoint.
 pub(crate) async fn check_addresses(
-    settings: &crate::machine::settings::Settings,
+    settings: &kijabi_lifecycle::machine::settings::Settings,
     ignored: &[String],
 ) -> anyhow::Result<()> {
     if let (Some(endpoint), None) =
@@ -74,11 +73,14 @@ pub(crate) async fn check_addresses(
 }
 
 async fn check_floating(
-    settings: &crate::machine::settings::Settings,
+    settings: &kijabi_lifecycle::machine::settings::Settings,
     ignored: &[String],
 ) -> anyhow::Result<()> {
     let Some(address) = settings.cluster.floating_address else { return Ok(()) };
-    if crate::machine::address_state::assigned().iter().any(|own| own.net.addr() == address) {
+    if kijabi_lifecycle::machine::address_state::assigned()
+        .iter()
+        .any(|own| own.net.addr() == address)
+    {
         return Ok(());
     }
     let connecting = tokio::net::TcpStream::connect((address, settings.plane()?.bind_port));
@@ -214,7 +216,7 @@ fn check_runtime(data: &Path, add: &mut impl FnMut(bool, &str, String)) {
         let text = "SELinux is on, but pods are not confined by it, and their seLinuxOptions have no effect";
         add(false, "SELinux", text.into());
     }
-    let paths = Paths::new(&data.join(crate::machine::layout::AGENT_DIR));
+    let paths = Paths::new(&data.join(kijabi_lifecycle::machine::layout::AGENT_DIR));
     if let Some(file) = registries::file(&paths) {
         let texts = match registries::read(&file) {
             Ok(read) => {
@@ -244,7 +246,7 @@ fn check_system(add: &mut impl FnMut(bool, &str, String)) {
     let has_proxy = ["HTTPS_PROXY", "https_proxy"].iter().any(|it| std::env::var_os(it).is_some());
     let passed_on = std::fs::read_to_string(ENVIRONMENT_FILE).unwrap_or_default();
     if has_proxy
-        && crate::machine::service::has_systemd()
+        && kijabi_lifecycle::machine::service::has_systemd()
         && !passed_on.to_ascii_uppercase().contains("HTTPS_PROXY=")
     {
         let text = format!("HTTPS_PROXY applies to image pulls only if set in {ENVIRONMENT_FILE}");

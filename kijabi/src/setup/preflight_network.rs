@@ -5,12 +5,11 @@ use std::path::Path;
 use kijabi_agent::containerd::Paths;
 use kijabi_apiserver::ServiceRanges;
 use kijabi_common::ip::{self, Dual, Family, IpNet, OfFamily as _};
+use kijabi_lifecycle::machine::address;
+use kijabi_lifecycle::machine::layout::AGENT_DIR;
+use kijabi_lifecycle::machine::settings::Settings;
 use kijabi_network::preflight::{self, Conflict};
 use kijabi_network::{Backend, wireguard};
-
-use crate::machine::address;
-use crate::machine::layout::AGENT_DIR;
-use crate::machine::settings::Settings;
 
 /// Reports each finding to `add`: whether it is an error, the name of its check, and its text.
 pub(super) fn check(

@@ -9,14 +9,14 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::cluster::rollout::Slot;
+use kijabi_lifecycle::machine::configuration::Configuration;
+use kijabi_lifecycle::machine::values::{self, Values};
+use kijabi_lifecycle::machine::{api, layout, pid, table};
 use serde_json::Value;
 
 use super::from_flags;
 use crate::cli::machine::{Init, Machine};
-use crate::cluster::rollout::Slot;
-use crate::machine::configuration::Configuration;
-use crate::machine::values::{self, Values};
-use crate::machine::{api, layout, pid, table};
 
 const KEY: &str = "/kijabi/given-settings";
 

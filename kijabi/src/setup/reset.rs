@@ -11,21 +11,21 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::backup::{node_marks, stopped};
+use kijabi_lifecycle::cluster::access;
+use kijabi_lifecycle::cluster::survey::Survey;
+use kijabi_lifecycle::cluster::voters::{self, Effect};
+use kijabi_lifecycle::cluster::{cluster_info, split};
+use kijabi_lifecycle::kubeconfig;
+use kijabi_lifecycle::machine::address_state::AddressState;
+use kijabi_lifecycle::machine::servers::Servers;
+use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::machine::{address, api, layout, pid, service, store_marker};
 use kube::api::DeleteParams;
 use kube::{Api, Client};
 
-use crate::backup::cluster::{node_marks, stopped};
 use crate::cli;
 use crate::cli::machine as flags;
-use crate::cluster::access;
-use crate::cluster::survey::Survey;
-use crate::cluster::voters::{self, Effect};
-use crate::cluster::{cluster_info, split};
-use crate::kubeconfig;
-use crate::machine::address_state::AddressState;
-use crate::machine::servers::Servers;
-use crate::machine::settings::Settings;
-use crate::machine::{address, api, layout, pid, service, store_marker};
 use crate::process::confirm;
 use crate::run::{down, fence};
 
@@ -44,7 +44,7 @@ pub(crate) async fn reset(args: flags::Reset) -> anyhow::Result<()> {
         return Ok(());
     }
     ensure!(
-        crate::machine::directory::is_kijabis(&data),
+        kijabi_lifecycle::machine::directory::is_kijabis(&data),
         "{} is not a Kijabi data directory; nothing was removed",
         data.display()
     );
@@ -74,12 +74,12 @@ pub(crate) async fn reset(args: flags::Reset) -> anyhow::Result<()> {
         // The Node of this name is another machine's.
         settings = None;
     }
-    if let Err(error) = crate::program::previous::discard(&data) {
+    if let Err(error) = kijabi_lifecycle::program::previous::discard(&data) {
         say(format_args!("[reset] the previous program stays: {error:#}"));
     }
     service::remove_unit(&data)?;
     pid::stop_running(&data).await?;
-    if let Err(error) = crate::program::discard_staged(&data).await {
+    if let Err(error) = kijabi_lifecycle::program::discard_staged(&data).await {
         say(format_args!("[reset] a staged program stays: {error:#}"));
     }
     // Only now: a running agent would register its Node again.

@@ -6,20 +6,20 @@ use std::path::Path;
 use anyhow::ensure;
 use kijabi_common::table::columns;
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::backup::shared;
+use kijabi_lifecycle::cluster::rollout::Slot;
+use kijabi_lifecycle::machine::api;
+use kijabi_lifecycle::machine::applied::Applied;
+use kijabi_lifecycle::machine::configuration::Configuration;
+use kijabi_lifecycle::machine::table::{self, Form, TABLE};
+use kijabi_lifecycle::machine::values::{self, File, Values, show};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::converge::{Reach, Request};
 use super::{addons, from_flags, init};
-use crate::backup::cluster::shared;
 use crate::cli::machine::{Init, Output};
 use crate::cli::settings::{self as flags, Action, OF_COMMAND};
-use crate::cluster::rollout::Slot;
-use crate::machine::api;
-use crate::machine::applied::Applied;
-use crate::machine::configuration::Configuration;
-use crate::machine::table::{self, Form, TABLE};
-use crate::machine::values::{self, File, Values, show};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -81,7 +81,7 @@ async fn set(mut args: Init) -> anyhow::Result<()> {
 
 async fn change(now: &Configuration, edits: Values, dry_run: bool) -> anyhow::Result<()> {
     let (data, is_shared) = (&now.data, edits.keys().any(|it| table::is_of_cluster(it)));
-    let detached = !crate::machine::service::has_unit(data);
+    let detached = !kijabi_lifecycle::machine::service::has_unit(data);
     Request { data, edits, reach: Reach::Cluster, dry_run, detached }.run().await?;
     if is_shared && now.is_master() && !dry_run {
         api::until_done(async || init::publish(&api::client(data).await?, data, false).await)

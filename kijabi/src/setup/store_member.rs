@@ -6,17 +6,17 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use kijabi_common::release::REMEDY;
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::cluster::access;
+use kijabi_lifecycle::cluster::kubeadm;
+use kijabi_lifecycle::machine::api::until_done;
+use kijabi_lifecycle::machine::layout;
+use kijabi_lifecycle::machine::settings::Settings;
 use kijabi_pki::StorePki;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_store_client::{Client as Store, initial_cluster};
 use kube::Client;
 
 use crate::cli::machine as flags;
-use crate::cluster::access;
-use crate::cluster::kubeadm;
-use crate::machine::api::until_done;
-use crate::machine::layout;
-use crate::machine::settings::Settings;
 
 /// Fetches the control plane's keys and becomes a member of its store.
 pub(super) async fn join_store(

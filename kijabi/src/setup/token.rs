@@ -11,15 +11,15 @@ use kijabi_common::table::columns;
 use kijabi_common::terminal::say;
 use kijabi_credentials::BootstrapToken;
 use kijabi_credentials::token::SECRET_TYPE;
+use kijabi_lifecycle::cluster::{bootstrap_token, discovery, kubeadm};
+use kijabi_lifecycle::machine::api::{self, client};
+use kijabi_lifecycle::machine::layout;
+use kijabi_lifecycle::machine::settings::Settings;
 use kube::api::{DeleteParams, ListParams};
 use kube::{Api, Client};
 
 use super::init;
 use crate::cli::machine as flags;
-use crate::cluster::{bootstrap_token, discovery, kubeadm};
-use crate::machine::api::{self, client};
-use crate::machine::layout;
-use crate::machine::settings::Settings;
 
 pub(crate) async fn token(command: flags::Token) -> anyhow::Result<()> {
     match command {

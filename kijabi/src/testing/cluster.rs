@@ -15,6 +15,7 @@ use anyhow::{Context as _, anyhow};
 use kijabi_apiserver::{ApiServer, ClusterDefaults};
 use kijabi_common::supervisor::OnError;
 use kijabi_common::tasks::{self, Shutdown};
+use kijabi_lifecycle::kubeconfig;
 use kijabi_server::config::Options;
 use rustix::process::{Pid, Signal, getppid, kill_process};
 use serde_json::Value;
@@ -22,7 +23,6 @@ use serde_json::Value;
 use super::POLL;
 use super::saved::{self, Saved};
 use crate::cli::testing::{Controllers, TestCluster};
-use crate::kubeconfig;
 use crate::process::{component, logging};
 use crate::run::assembly::Assembly;
 

@@ -16,12 +16,12 @@ use kijabi_client::election::Pace;
 use kijabi_common::clock;
 use kijabi_common::ip::{Dual, Family, IpNet};
 use kijabi_common::tasks::Shutdown;
+use kijabi_lifecycle::kubeconfig;
 use kijabi_pki::Pki;
 use kube::api::{Api, PostParams};
 use serde_json::Value;
 
 use crate::cli::testing::Controllers;
-use crate::kubeconfig;
 use crate::run::assembly::Assembly;
 
 const POLL: Duration = Duration::from_millis(1);
@@ -126,7 +126,10 @@ fn start_controllers(
         Controllers::None => {}
         Controllers::Gc => roles.start_garbage_collector(options),
         Controllers::All => {
-            roles.start_controllers(options, crate::machine::components::Controllers::default());
+            roles.start_controllers(
+                options,
+                kijabi_lifecycle::machine::components::Controllers::default(),
+            );
             let config = kijabi_scheduler::Config::default();
             let scheduling =
                 kijabi_scheduler::Options { client, identity, config, pace: Pace::default() };

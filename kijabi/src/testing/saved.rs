@@ -12,10 +12,9 @@ use anyhow::{Context as _, bail, ensure};
 use bytes::{Buf as _, Bytes};
 use futures::{StreamExt as _, TryStreamExt as _};
 use kijabi_common::tasks;
+use kijabi_lifecycle::cluster::access;
 use kijabi_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op};
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
-
-use crate::cluster::access;
 
 const MAGIC: &str = "kijabi-test-cluster ";
 const FORMAT: u32 = 1;

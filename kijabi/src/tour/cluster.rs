@@ -10,6 +10,9 @@ use std::sync::Arc;
 use anyhow::{Context as _, ensure};
 use kijabi_common::ip::{Dual, IpNet};
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::kubeconfig;
+use kijabi_lifecycle::machine::api;
+use kijabi_lifecycle::machine::layout::{ADMIN_KUBECONFIG, PKI_DIR};
 use kijabi_pki::{Pki, PkiOptions};
 use tempfile::TempDir;
 use tokio::net::TcpSocket;
@@ -17,9 +20,6 @@ use tokio::process::{Child, ChildStdin, Command};
 
 use super::master::{POD_RANGE, url};
 use super::{WAIT_TIMEOUT, prompt, until};
-use crate::kubeconfig;
-use crate::machine::api;
-use crate::machine::layout::{ADMIN_KUBECONFIG, PKI_DIR};
 use crate::run::assembly::Assembly;
 use crate::run::balancer::{self, Balancer};
 

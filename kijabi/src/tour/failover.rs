@@ -12,13 +12,13 @@ use futures::future::{join_all, try_join_all};
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks::Shutdown;
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::cluster::access;
 use kijabi_store_client::Connection;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::ChildStdout;
 
 use super::cluster::Cluster;
 use super::{POLL, passed, prompt, until};
-use crate::cluster::access;
 
 const PREFIX: &str = "/orders/";
 const WRITERS: usize = 30;

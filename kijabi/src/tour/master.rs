@@ -5,12 +5,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use kijabi_apiserver::ClusterDefaults;
 use kijabi_common::supervisor::OnError;
 use kijabi_common::tasks::Shutdown;
+use kijabi_lifecycle::machine::ingress::IngressPorts;
+use kijabi_lifecycle::machine::layout::{HISTORY_DIR, PKI_DIR, STORE_DIR};
 use kijabi_server::config::Options;
 use rustix::process::{Signal, getpid, kill_process};
 
 use crate::cli::testing::DemoMaster;
-use crate::machine::ingress::IngressPorts;
-use crate::machine::layout::{HISTORY_DIR, PKI_DIR, STORE_DIR};
 use crate::run::assembly::Assembly;
 use crate::run::clients::ControlPlaneClients;
 

@@ -37,7 +37,7 @@ const RULES: &[(&[&str], &[&str], &str)] = &[
         "procfs",
     ),
     (&["/proc/loadavg", "/proc/vmstat", "/proc/net/tcp", "/proc/net/route"], &[], "procfs"),
-    (&["read_dir(\"/proc\")"], &["kijabi/src/program/previous.rs"], "procfs::process"),
+    (&["read_dir(\"/proc\")"], &["controlplane/lifecycle/src/program/previous.rs"], "procfs::process"),
     (&["/proc/meminfo"], &["agent/node/src/meminfo.rs"], "procfs, or the agent's Meminfo"),
     (&["/cmdline\""], &["common/files/"], "kijabi_files::arguments_of"),
     // The add-ons and the agent only pass the variable on.
@@ -139,8 +139,8 @@ fn files_are_replaced_by_one_function() {
         "agent/node/src/volume/",
         "common/files/",
         "common/log-file/",
-        "kijabi/src/program/install.rs",
-        "kijabi/src/program/receiver.rs",
+        "controlplane/lifecycle/src/program/install.rs",
+        "controlplane/lifecycle/src/program/receiver.rs",
         "store/server/src/store/files/repair_state.rs",
     ];
     let found = product().into_iter().filter(|(name, text)| {
@@ -154,9 +154,10 @@ fn files_are_replaced_by_one_function() {
 /// The files of the program, other than `homes`, that have one of `marks`.
 fn in_program(marks: &[&str], homes: &[&str]) -> Vec<String> {
     let found = product().into_iter().filter_map(|(name, text)| {
-        name.strip_prefix("kijabi/src/").filter(|file| !homes.contains(file))?;
+        let file = name.strip_prefix("kijabi/src/");
+        file.or(name.strip_prefix("controlplane/lifecycle/src/")).filter(|file| !homes.contains(file))?;
         let mark = marks.iter().find(|mark| text.contains(**mark))?;
-        Some(format!("{name} has `{mark}`: use kijabi/src/{}", homes[0]))
+        Some(format!("{name} has `{mark}`: use {}", homes[0]))
     });
     found.collect()
 }

@@ -51,7 +51,7 @@ impl Backoff {
 }
 
 /// How long it is until `at`; none if that is over, or further off than any wait.
-pub fn left(at: Millis, now: Millis) -> Option<Duration> {
+pub(crate) fn left(at: Millis, now: Millis) -> Option<Duration> {
     let left = Duration::from_millis(u64::try_from(at - now).ok()?);
     (left > Duration::ZERO && left <= BACKOFF_MAX).then_some(left)
 }

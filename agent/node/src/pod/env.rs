@@ -22,15 +22,15 @@ const CONFIG_ERROR: &str = "CreateContainerConfigError";
 
 /// What variables may refer to.
 #[derive(Clone, Debug, Default)]
-pub struct Objects {
+pub(crate) struct Objects {
     /// ConfigMaps by name; none: does not exist.
-    pub config_maps: BTreeMap<String, Option<ConfigMap>>,
+    pub(crate) config_maps: BTreeMap<String, Option<ConfigMap>>,
     /// Secrets by name; none: does not exist.
-    pub secrets: BTreeMap<String, Option<Secret>>,
+    pub(crate) secrets: BTreeMap<String, Option<Secret>>,
     /// The values that `fileKeyRef` sources gave, by variable name.
-    pub from_files: BTreeMap<String, String>,
+    pub(crate) from_files: BTreeMap<String, String>,
     /// Services whose variables are set.
-    pub services: Vec<Arc<Service>>,
+    pub(crate) services: Vec<Arc<Service>>,
 }
 
 /// A later definition of a name replaces an earlier one.

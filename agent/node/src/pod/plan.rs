@@ -192,7 +192,7 @@ pub(crate) fn current_sandbox(view: View<'_>) -> Option<&Sandbox> {
 
 /// Whether the pod is terminal: all containers have exited, or an init container has failed,
 /// without a restart to come.
-pub fn finished(view: View<'_>) -> bool {
+pub(crate) fn finished(view: View<'_>) -> bool {
     let policy = Policy::of(view.pod);
     let ended_for_good = |container: &ApiContainer| {
         let latest = view.observed.latest(&container.name);

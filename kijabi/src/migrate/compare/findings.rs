@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use kijabi_lifecycle::backup::node_marks;
 use kijabi_model::well_known::CONTROL_PLANE;
 use serde_json::Value;
 
-use crate::backup::cluster::node_marks;
 use crate::migrate::arguments::is_unset;
 use crate::migrate::own_names;
 

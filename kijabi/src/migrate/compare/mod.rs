@@ -12,6 +12,8 @@ use std::path::Path;
 use anyhow::Context as _;
 use kijabi_common::terminal::say;
 use kijabi_kinds::catalogue::KINDS;
+use kijabi_lifecycle::machine::api::CLUSTER_TIMEOUT;
+use kijabi_lifecycle::machine::layout;
 use kube::Client;
 use kube::api::ListParams;
 use serde_json::{Value, json};
@@ -20,8 +22,6 @@ use self::findings::{Findings, items, text};
 use super::survey::{DEFINITIONS, ROOT};
 use super::{OldCluster, decode, names_in};
 use crate::cli::machine::Init;
-use crate::machine::api::CLUSTER_TIMEOUT;
-use crate::machine::layout;
 
 const PAGE_OBJECTS_MAX: u32 = 500;
 /// Resources that expire, or that the API server derives from others.

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use kijabi_apiserver::security::admission::AdmissionConfig;
+use kijabi_lifecycle::machine::store_args;
 
 use super::ledger::{Ledger, Outcome};
 use crate::cli::kube::{apiserver_args, table};
 use crate::cli::machine::Machine;
-use crate::machine::store_args;
 use crate::migrate::arguments::API_SERVER;
 use crate::migrate::k3s_config;
 

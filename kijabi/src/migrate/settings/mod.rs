@@ -16,13 +16,13 @@ use std::path::Path;
 
 use anyhow::ensure;
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::machine::address;
 use kijabi_network::Backend;
 
 use self::ledger::{Ledger, Outcome};
 use super::arguments::Arguments;
 use super::{Cluster, k3s_config, kubeadm};
 use crate::cli::machine::{Init, Join, Machine, grace_period};
-use crate::machine::address;
 
 /// Settings that come with the cluster's keys and description.
 const OF_CLUSTER: [&str; 7] = [

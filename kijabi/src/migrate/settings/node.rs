@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use kijabi_addons::takeover;
 use kijabi_common::ip::Dual;
+use kijabi_lifecycle::machine::{address, address_state, node_flags};
 use kijabi_network::Backend;
 
 use super::kubelet;
 use super::ledger::{Ledger, Outcome};
 use crate::cli::machine::Machine;
-use crate::machine::{address, address_state, node_flags};
 use crate::migrate::k3s_config::{add_kubelet_flags, below};
 use crate::process::component;
 

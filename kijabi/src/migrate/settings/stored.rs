@@ -2,13 +2,13 @@
 //! configuration, and taints.
 
 use kijabi_common::release;
+use kijabi_lifecycle::machine::node_flags::CONTROL_PLANE_TAINT;
 use kijabi_model::well_known::CONTROL_PLANE;
 use kijabi_server::backup::Import;
 use serde_json::Value;
 
 use super::ledger::{Ledger, Outcome};
 use crate::cli::machine::Init;
-use crate::machine::node_flags::CONTROL_PLANE_TAINT;
 use crate::migrate::{decode, kubeadm};
 
 const KEYS: [&str; 3] = [

@@ -14,14 +14,14 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use kijabi_common::ip::Dual;
+use kijabi_lifecycle::machine::api;
+use kijabi_lifecycle::machine::servers::Servers;
+use kijabi_lifecycle::machine::settings::Settings;
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt as _};
 
 use super::netns::Netns;
 use super::{host, verdict};
-use crate::machine::api;
-use crate::machine::servers::Servers;
-use crate::machine::settings::Settings;
 
 /// Nodes and pods that are looked at in a large cluster.
 const NODES_MAX: u32 = 100;

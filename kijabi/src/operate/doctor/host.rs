@@ -9,6 +9,8 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use kijabi_common::ip::{self, OfFamily as _};
 use kijabi_common::{clock, tasks};
+use kijabi_lifecycle::machine::layout;
+use kijabi_lifecycle::machine::settings::Settings;
 use rustix::fs::{Mode, OFlags};
 use rustix::net::{SocketType, sockopt};
 use tokio::io::Interest;
@@ -16,8 +18,6 @@ use tokio::net::{TcpSocket, UdpSocket};
 use tokio::time::timeout;
 
 use super::netns::Netns;
-use crate::machine::layout;
-use crate::machine::settings::Settings;
 use crate::run::up;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -14,14 +14,14 @@ use anyhow::ensure;
 use k8s_openapi::api::core::v1::Pod;
 use kijabi_common::tasks::Shutdown;
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::machine::api;
+use kijabi_lifecycle::machine::identity::NodeIdentity;
+use kijabi_lifecycle::machine::settings::Settings;
 use kube::Client;
 
 use self::netns::{Netns, TestPods};
 use super::status;
 use crate::cli::machine as flags;
-use crate::machine::api;
-use crate::machine::identity::NodeIdentity;
-use crate::machine::settings::Settings;
 use crate::process::interruptible;
 
 /// How long the API may take to list or delete a few pods.

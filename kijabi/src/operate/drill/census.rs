@@ -7,11 +7,10 @@ use anyhow::{Context as _, ensure};
 use futures::TryStreamExt as _;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::machine::api;
 use kijabi_store_client::Connection;
 use kube::api::{ApiResource, DynamicObject, ListParams};
 use kube::{Api, Client, ResourceExt as _};
-
-use crate::machine::api;
 
 const PREFIX: &str = "/registry/";
 /// Prefixes of keys that hold no objects.

@@ -16,17 +16,17 @@ use anyhow::{Context as _, bail, ensure};
 use kijabi_common::supervisor::OnError;
 use kijabi_common::tasks::Shutdown;
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::backup::{self, Description};
+use kijabi_lifecycle::cluster::access;
+use kijabi_lifecycle::kubeconfig;
+use kijabi_lifecycle::machine::{address_state, encryption, layout};
 use kijabi_server::config::Options;
 use rustix::process::{Pid, Signal};
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::census::Census;
-use crate::backup::cluster::{self as backup, Description};
 use crate::cli::backup::Drill;
-use crate::cluster::access;
-use crate::kubeconfig;
-use crate::machine::{address_state, encryption, layout};
 use crate::run::assembly::Assembly;
 
 /// Disabled, because the isolated copy cannot reach webhooks.
@@ -78,7 +78,10 @@ async fn wait_for(command: &mut Command, stop: &Shutdown) -> anyhow::Result<Exit
         // It may have ended just now.
         let _ = rustix::process::kill_process(pid, Signal::TERM);
     }
-    if tokio::time::timeout(crate::machine::api::VERIFY_TIMEOUT, child.wait()).await.is_err() {
+    if tokio::time::timeout(kijabi_lifecycle::machine::api::VERIFY_TIMEOUT, child.wait())
+        .await
+        .is_err()
+    {
         child.kill().await?;
     }
     bail!("interrupted")
@@ -106,7 +109,10 @@ async fn isolated(
         data_dir: data.join(layout::STORE_DIR),
         listen_client_urls: vec![socket.clone()],
         listen_peer_urls: Vec::new(),
-        ..crate::machine::store_args::config(&[format!("--quota-backend-bytes={}", 1_u64 << 40)])?
+        ..kijabi_lifecycle::machine::store_args::config(&[format!(
+            "--quota-backend-bytes={}",
+            1_u64 << 40
+        )])?
     };
     let pki_dir = data.join(layout::PKI_DIR);
     let mut config = kijabi_apiserver::Config {

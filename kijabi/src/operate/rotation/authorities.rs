@@ -8,15 +8,15 @@ use std::path::Path;
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::cluster::cluster_info;
+use kijabi_lifecycle::cluster::rotation::Change;
+use kijabi_lifecycle::machine::{api, layout};
 use kijabi_pki::{Replacement, Stage, is_issued_by};
 use kube::api::{ListParams, PostParams};
 use kube::{Api, ResourceExt as _};
 
 use super::Driver;
 use crate::cli::rotation::RotateCa;
-use crate::cluster::cluster_info;
-use crate::cluster::rotation::Change;
-use crate::machine::{api, layout};
 
 /// kubeadm's names.
 const STEMS: [&str; 3] = ["ca", "etcd/ca", "front-proxy-ca"];
@@ -101,7 +101,8 @@ fn plan(pki: &Path, args: &RotateCa) -> anyhow::Result<Vec<Replacement>> {
 /// Fails if `--path` names other CAs than the rotation in progress has.
 fn check_same(all: &[Replacement], from: Option<&Path>) -> anyhow::Result<()> {
     let Some(from) = from else { return Ok(()) };
-    let first = |pem: &str| crate::machine::pem::certificates(pem).ok()?.into_iter().next();
+    let first =
+        |pem: &str| kijabi_lifecycle::machine::pem::certificates(pem).ok()?.into_iter().next();
     for stem in STEMS {
         let given = std::fs::read_to_string(from.join(format!("{stem}.crt"))).unwrap_or_default();
         let planned = all.iter().find(|one| one.stem == stem);

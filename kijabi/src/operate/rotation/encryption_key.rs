@@ -8,6 +8,9 @@ use anyhow::{Context as _, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use k8s_openapi::api::core::v1::Secret;
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::cluster::access;
+use kijabi_lifecycle::cluster::rotation::Change;
+use kijabi_lifecycle::machine::encryption::{self, NewKey};
 use kijabi_pki::Stage;
 use kube::Api;
 use kube::api::{ListParams, Patch, PatchParams};
@@ -15,9 +18,6 @@ use serde_json::json;
 
 use super::Driver;
 use crate::cli::rotation::{SecretsEncrypt, Waiting};
-use crate::cluster::access;
-use crate::cluster::rotation::Change;
-use crate::machine::encryption::{self, NewKey};
 
 const PREFIX: &str = "/registry/secrets/";
 /// A Secret has up to 1 MiB.

@@ -14,15 +14,14 @@ use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::clock;
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::cluster::rotation as record;
+use kijabi_lifecycle::cluster::rotation::{Change, FAILED, Record, STAGE_ANNOTATION};
+use kijabi_lifecycle::cluster::survey::Survey;
+use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::machine::{api, layout};
 use kijabi_pki::Stage;
 use kube::api::DeleteParams;
 use kube::{Api, Client, ResourceExt as _};
-
-use crate::cluster::rotation as record;
-use crate::cluster::rotation::{Change, FAILED, Record, STAGE_ANNOTATION};
-use crate::cluster::survey::Survey;
-use crate::machine::settings::Settings;
-use crate::machine::{api, layout};
 
 pub(crate) use authorities::rotate_ca;
 pub(crate) use encryption_key::secrets_encrypt;

@@ -8,12 +8,11 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_agent::components::AGENT_LABEL;
+use kijabi_lifecycle::cluster::report::{self, Report};
+use kijabi_lifecycle::machine::reachability::{self, Port, Target};
+use kijabi_lifecycle::machine::settings::Settings;
 use kube::ResourceExt as _;
 use serde::Serialize;
-
-use crate::cluster::report::{self, Report};
-use crate::machine::reachability::{self, Port, Target};
-use crate::machine::settings::Settings;
 
 /// How many neighbours, in name order, a node probes over the pod network.
 const NEIGHBOURS: usize = 8;
@@ -80,7 +79,7 @@ pub(super) async fn of_worker(data: &Path, nodes: &[Node], name: &str) -> Option
     let targets = near.filter_map(|step| Target::pod_network(nodes[(own + step) % count]));
     let report = Report {
         paths: report::probe(targets.collect()).await,
-        missing_interfaces: crate::machine::public::missing(data),
+        missing_interfaces: kijabi_lifecycle::machine::public::missing(data),
         ..Report::default()
     };
     Some(Reporter { name: name.to_owned(), report: Some(report), ..Reporter::default() })
@@ -94,7 +93,9 @@ pub(super) fn shared_targets(
 ) -> Vec<Target> {
     let (Some(plane), mut all) = (&settings.control_plane, Vec::new()) else { return Vec::new() };
     for node in running(nodes).into_iter().filter(|it| reachability::is_master(it)) {
-        let Some(own) = crate::machine::api::agent_of(node).map(|it| it.ip()) else { continue };
+        let Some(own) = kijabi_lifecycle::machine::api::agent_of(node).map(|it| it.ip()) else {
+            continue;
+        };
         let machine = node.name_any();
         let mut members = status.store.iter().flat_map(|it| &it.members);
         let Some(peer) = members.find(|it| it.name == machine).and_then(|it| it.address()) else {

@@ -28,19 +28,19 @@ use serde::Serialize;
 use self::machines::Reporter;
 pub(crate) use self::problem::{Kind, Problem, Severity, lines};
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::backup::{LastBackup, record as backups};
+use kijabi_lifecycle::cluster::survey::Survey;
+use kijabi_lifecycle::cluster::{cluster_info, key_sync, split};
+use kijabi_lifecycle::machine::api::{self, api_client};
+use kijabi_lifecycle::machine::identity::{NodeIdentity, REFUSED};
+use kijabi_lifecycle::machine::node_flags::host_of;
+use kijabi_lifecycle::machine::servers::Servers;
+use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::machine::{address, expiry, layout, pid, reachability};
 
 use self::redundancy::Redundancy;
 use super::rotation;
-use crate::backup::cluster::{LastBackup, record as backups};
 use crate::cli::machine as flags;
-use crate::cluster::survey::Survey;
-use crate::cluster::{cluster_info, key_sync, split};
-use crate::machine::api::{self, api_client};
-use crate::machine::identity::{NodeIdentity, REFUSED};
-use crate::machine::node_flags::host_of;
-use crate::machine::servers::Servers;
-use crate::machine::settings::Settings;
-use crate::machine::{address, expiry, layout, pid, reachability};
 use crate::run::{assembly, fence, floating};
 
 /// How long an API server may take to answer.
@@ -173,7 +173,7 @@ impl Machine {
 impl Report {
     async fn take(data: &Path) -> anyhow::Result<Self> {
         let settings = Settings::load(data)?;
-        let is_up = crate::machine::directory::is_kijabis(data)
+        let is_up = kijabi_lifecycle::machine::directory::is_kijabis(data)
             && data.join(layout::ADMIN_KUBECONFIG).exists();
         ensure!(
             settings.is_some() || is_up,
@@ -310,13 +310,15 @@ impl Report {
                 self.own(Kind::Network, it, "give it back, or set node-ip in machine.yaml")
             }),
         );
-        if let Some(why) = crate::program::failure(data) {
+        if let Some(why) = kijabi_lifecycle::program::failure(data) {
             let message = format!(
                 "an upgrade or rollback has failed here: {}",
                 why.replace(char::is_control, " ")
             );
-            let remedy =
-                format!("run it again, or delete {}", data.join(crate::program::FAILURE).display());
+            let remedy = format!(
+                "run it again, or delete {}",
+                data.join(kijabi_lifecycle::program::FAILURE).display()
+            );
             found.push(Problem {
                 severity: Severity::Warning,
                 ..self.own(Kind::Upgrade, message, &remedy)

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use kijabi_lifecycle::cluster::survey::{Member, Survey};
+
 use super::{Floating, Machine, Redundancy, Report, Reporter};
-use crate::cluster::survey::{Member, Survey};
 
 pub(super) fn text(report: &Report) -> String {
     let mut lines = Vec::new();

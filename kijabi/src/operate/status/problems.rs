@@ -6,14 +6,14 @@ use std::path::Path;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::{clock, ip};
+use kijabi_lifecycle::cluster::survey::{Member, Survey};
+use kijabi_lifecycle::machine::expiry;
+use kijabi_lifecycle::machine::settings::Settings;
 use kube::ResourceExt as _;
 
 use super::problem::Severity::{self, Critical, Warning};
 use super::problem::{Kind, Problem};
 use super::{NodeState, Report};
-use crate::cluster::survey::{Member, Survey};
-use crate::machine::expiry;
-use crate::machine::settings::Settings;
 use crate::run::startup;
 
 /// Log entries that a member may be behind. The members are not asked at the same instant.
@@ -311,8 +311,9 @@ pub(super) fn of_certificates(report: &Report, all: &[expiry::Certificate]) -> V
 
 #[cfg(test)]
 mod tests {
+    use kijabi_lifecycle::cluster::survey::Status;
+
     use super::*;
-    use crate::cluster::survey::Status;
 
     #[test]
     fn every_node_within_the_pod_range_of_another_is_reported() {

@@ -1,11 +1,11 @@
 //! Determines whether the cluster would survive the loss of any one control plane machine.
 
+use kijabi_lifecycle::cluster::survey::Survey;
+use kijabi_lifecycle::machine::reachability::Port;
 use serde::Serialize;
 
 use super::machines::Reporter;
 use super::problem::{Kind, Problem, listed};
-use crate::cluster::survey::Survey;
-use crate::machine::reachability::Port;
 use crate::run::assembly::{CONTROLLERS, SCHEDULER};
 
 /// Prefixes of the settings without which users cannot log in or Secrets cannot be read.
@@ -128,10 +128,11 @@ impl Cluster<'_> {
 
 #[cfg(test)]
 mod tests {
+    use kijabi_lifecycle::cluster::report::{Probed, Report};
+    use kijabi_lifecycle::cluster::survey::{Member, Status};
+    use kijabi_lifecycle::machine::reachability::Target;
+
     use super::*;
-    use crate::cluster::report::{Probed, Report};
-    use crate::cluster::survey::{Member, Status};
-    use crate::machine::reachability::Target;
 
     /// Of these masters and the worker `w`. A fault is `a-b` for a closed peer port, `w>a` for a closed
     /// API port, `a!` for a failed scheduler, `a?` for no report and `a.` for a machine that is off.

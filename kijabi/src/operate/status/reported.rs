@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
+use kijabi_lifecycle::cluster::report::{NAMES, Reported};
+use kijabi_lifecycle::machine::reachability::{self, Port, Target};
+use kijabi_lifecycle::machine::{api, store_args};
 
 use super::machines::Reporter;
 use super::problem::{Kind, Problem, Severity, listed};
-use crate::cluster::report::{NAMES, Reported};
-use crate::machine::reachability::{self, Port, Target};
-use crate::machine::{api, store_args};
 
 pub(super) fn of_roles(machines: &[Reporter], nodes: &[Node]) -> Vec<Problem> {
     let mut found = Vec::new();

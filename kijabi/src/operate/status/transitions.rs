@@ -3,15 +3,15 @@
 use std::path::Path;
 
 use futures::future::join_all;
+use kijabi_lifecycle::machine::address_state::OtherSide;
+use kijabi_lifecycle::machine::identity::NodeIdentity;
+use kijabi_lifecycle::machine::servers::Servers;
+use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::machine::side::Side;
+use kijabi_lifecycle::program::previous;
 use kijabi_model::version::Level;
 
 use super::{ApiServer, Kind, Problem, Report, Severity};
-use crate::machine::address_state::OtherSide;
-use crate::machine::identity::NodeIdentity;
-use crate::machine::servers::Servers;
-use crate::machine::settings::Settings;
-use crate::machine::side::Side;
-use crate::program::previous;
 
 /// Puts a split first among the problems, in place of the advice to remove the other side's machines.
 pub(super) fn add_split(report: &Report, others: &[OtherSide], found: &mut Vec<Problem>) {

@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use kijabi_common::clock;
+use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::machine::{layout, pid};
+use kijabi_lifecycle::program::previous::Previous;
+use kijabi_lifecycle::program::{Canary, guard};
 use kube::ResourceExt as _;
 use tokio::time::{sleep, timeout};
 
 use super::remote::Remote;
 use super::{POLL, lead, list_nodes};
-use crate::machine::settings::Settings;
-use crate::machine::{layout, pid};
-use crate::program::previous::Previous;
-use crate::program::{Canary, guard};
 
 /// The timeout of one check, which may include a handover of the Leases.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,7 +27,7 @@ const FAILURES_MAX: u32 = 8;
 pub(super) async fn run(data: &Path, order: Canary) -> anyhow::Result<()> {
     let (settings, kept) = (Settings::of_machine(data)?.1, Previous::of_installed(data)?);
     let outcome = tokio::select! {
-        () = crate::program::rollback_is_waiting(data) => return Ok(()),
+        () = kijabi_lifecycle::program::rollback_is_waiting(data) => return Ok(()),
         ended = exit(data) => ended.map(|()| Duration::ZERO),
         outcome = try_out(data, &settings, order) => outcome,
     };

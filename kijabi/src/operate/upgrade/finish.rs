@@ -5,15 +5,15 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use http::Method;
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::cluster::access;
+use kijabi_lifecycle::cluster::level;
+use kijabi_lifecycle::program::{PREVIOUS_PATH, State};
 use kube::ResourceExt as _;
 
 use super::gate::Gate;
 use super::remote::Remote;
 use super::{check_skipped, list_nodes, plan, settled};
 use crate::cli::upgrade::Upgrade;
-use crate::cluster::access;
-use crate::cluster::level;
-use crate::program::{PREVIOUS_PATH, State};
 
 pub(super) async fn run(args: &Upgrade, data: &Path, gate: &Gate<'_>) -> anyhow::Result<()> {
     gate.pass(None).await?;

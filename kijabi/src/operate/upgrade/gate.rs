@@ -4,13 +4,13 @@ use std::path::Path;
 
 use anyhow::{anyhow, ensure};
 use clap::ValueEnum as _;
+use kijabi_lifecycle::cluster::rollout::{Rollout, Slot, is_full};
+use kijabi_lifecycle::cluster::survey::Survey;
+use kijabi_lifecycle::cluster::voters::{self, Effect};
+use kijabi_lifecycle::machine::api::VERIFY_TIMEOUT;
+use kijabi_lifecycle::machine::settings::Settings;
 
 use crate::cli::upgrade::Upgrade;
-use crate::cluster::rollout::{Rollout, Slot, is_full};
-use crate::cluster::survey::Survey;
-use crate::cluster::voters::{self, Effect};
-use crate::machine::api::VERIFY_TIMEOUT;
-use crate::machine::settings::Settings;
 use crate::operate::status::{self, Kind, Problem, Severity};
 
 /// Begins the name under which an upgrade has a turn. A machine would end one in its own name before

@@ -9,11 +9,11 @@ use futures::future::join_all;
 use k8s_openapi::api::coordination::v1::Lease;
 use kijabi_client::election::LEASE_DURATION;
 use kijabi_client::time;
+use kijabi_lifecycle::cluster::access;
+use kijabi_lifecycle::machine::{api, lease_identity};
 use kube::Api;
 use kube::api::PostParams;
 
-use crate::cluster::access;
-use crate::machine::{api, lease_identity};
 use crate::run::assembly::{CONTROLLERS, SCHEDULER};
 
 const REQUIRED: [&str; 2] = [SCHEDULER, CONTROLLERS];

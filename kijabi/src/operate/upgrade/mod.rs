@@ -22,18 +22,20 @@ use kijabi_bucket::Location;
 use kijabi_common::tasks::Shutdown;
 use kijabi_common::terminal::say;
 use kijabi_common::{clock, release};
+use kijabi_lifecycle::backup;
+use kijabi_lifecycle::machine::api;
+use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::program::previous::Previous;
+use kijabi_lifecycle::program::{
+    self, CANARY_PATH, Canary, PATH, State, Switch, Task, Versions, watchdog,
+};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 
 use self::gate::Gate;
 use self::plan::Release;
 use self::remote::Remote;
-use crate::backup::cluster as backup;
 use crate::cli::upgrade::{self as flags, Upgrade};
-use crate::machine::api;
-use crate::machine::settings::Settings;
-use crate::program::previous::Previous;
-use crate::program::{self, CANARY_PATH, Canary, PATH, State, Switch, Task, Versions, watchdog};
 
 const POLL: Duration = Duration::from_secs(1);
 /// A shorter wait is not mentioned.

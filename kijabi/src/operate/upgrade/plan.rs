@@ -6,13 +6,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::cluster::skew;
+use kijabi_lifecycle::program::State;
+use kijabi_lifecycle::program::file::{self, Program};
+use kijabi_lifecycle::program::install::DPKG;
 use kijabi_model::well_known::CONTROL_PLANE;
 use kube::ResourceExt as _;
-
-use crate::cluster::skew;
-use crate::program::State;
-use crate::program::file::{self, Program};
-use crate::program::install::DPKG;
 
 /// A verified release file.
 pub(super) struct Release {

@@ -7,12 +7,11 @@ use anyhow::{Context as _, bail};
 use http::{Method, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use k8s_openapi::api::core::v1::Node;
+use kijabi_lifecycle::kubeconfig;
+use kijabi_lifecycle::machine::{layout, reachability};
+use kijabi_lifecycle::program::{DIGEST_HEADER, PATH, State, Versions};
 use kube::ResourceExt as _;
 use serde::de::DeserializeOwned;
-
-use crate::kubeconfig;
-use crate::machine::{layout, reachability};
-use crate::program::{DIGEST_HEADER, PATH, State, Versions};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(1_800);
@@ -65,8 +64,10 @@ impl Remote {
         patience: Duration,
     ) -> anyhow::Result<T> {
         let answer = async {
-            let (head, body) =
-                crate::machine::api::plain_client(&self.config)?.send(request).await?.into_parts();
+            let (head, body) = kijabi_lifecycle::machine::api::plain_client(&self.config)?
+                .send(request)
+                .await?
+                .into_parts();
             let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
             anyhow::Ok((head.status, body.map_err(kube::Error::Service)?.to_bytes()))
         };

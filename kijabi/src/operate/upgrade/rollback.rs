@@ -7,17 +7,17 @@ use anyhow::{Context as _, bail, ensure};
 use http::Method;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::terminal::say;
+use kijabi_lifecycle::cluster::access;
+use kijabi_lifecycle::machine::pid;
+use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::program::previous::{NONE_KEPT, Previous};
+use kijabi_lifecycle::program::{self, PREVIOUS_PATH, State};
 use kube::ResourceExt as _;
 
 use super::gate::check_quorum_without;
 use super::remote::Remote;
 use super::{check_skipped, list_nodes, plan, settled, wait};
 use crate::cli::upgrade::Upgrade;
-use crate::cluster::access;
-use crate::machine::pid;
-use crate::machine::settings::Settings;
-use crate::program::previous::{NONE_KEPT, Previous};
-use crate::program::{self, PREVIOUS_PATH, State};
 
 /// An API that takes longer counts as down.
 const API_TIMEOUT: Duration = Duration::from_secs(10);

@@ -21,6 +21,10 @@ use kijabi_client::election::Pace;
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks::Shutdown;
 use kijabi_controllers::suspects::{TAINT, is_suspected};
+use kijabi_lifecycle::cluster::access;
+use kijabi_lifecycle::machine::reachability::{self, Target};
+use kijabi_lifecycle::machine::settings::ControlPlane;
+use kijabi_lifecycle::machine::{api, store_args};
 use kijabi_model::well_known::CONTROL_PLANE;
 use kijabi_store_client::Connection;
 use kube::api::{Patch, PatchParams};
@@ -30,10 +34,6 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use self::probes::{Alive, Answer, Endpoints};
-use crate::cluster::access;
-use crate::machine::reachability::{self, Target};
-use crate::machine::settings::ControlPlane;
-use crate::machine::{api, store_args};
 
 const ROUND: Duration = Duration::from_secs(1);
 /// Consecutive missed rounds after which a node is suspected.

@@ -14,13 +14,12 @@ use futures::future::join_all;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kijabi_common::tasks;
+use kijabi_lifecycle::cluster::report;
+use kijabi_lifecycle::machine::reachability::Target;
 use kube::api::ListParams;
 use kube::{Api, Client};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
-
-use crate::cluster::report;
-use crate::machine::reachability::Target;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(900);
 const LATE_MAX: Duration = Duration::from_secs(3);

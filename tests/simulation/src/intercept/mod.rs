@@ -64,7 +64,7 @@ pub(crate) fn tune_process() {
 }
 
 /// Ends the process without its exit handlers, which would wait for threads that get no turn.
-pub fn exit(code: i32) -> ! {
+pub(crate) fn exit(code: i32) -> ! {
     // SAFETY: it has no precondition.
     unsafe { libc::_exit(code) }
 }

@@ -22,7 +22,7 @@ impl Disk {
     }
 }
 
-pub fn free(path: &Path) -> u64 {
+pub(crate) fn free(path: &Path) -> u64 {
     with(|kernel| {
         let disk = &kernel.machines[kernel.owner(path)?].disk;
         Some(disk.capacity?.saturating_sub(disk.used()))

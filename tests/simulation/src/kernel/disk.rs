@@ -149,7 +149,7 @@ pub(crate) fn read(descriptor: i32) -> Outcome<()> {
 }
 
 /// Before a write at an offset. A full disk fails the write, or only the sync after it.
-pub fn write(descriptor: i32, bytes: Range<usize>) -> Outcome<()> {
+pub(crate) fn write(descriptor: i32, bytes: Range<usize>) -> Outcome<()> {
     super::capacity::grow(descriptor, |_| bytes.end as u64)?;
     with(|kernel| {
         let machine = &kernel.machines[kernel.here()];

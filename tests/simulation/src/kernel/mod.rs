@@ -3,7 +3,7 @@
 //! Threads are real, but only one runs at a time: it goes on until it blocks, and then starts the
 //! thread of the next event. Time passes only between events, and every choice is drawn from the seed.
 
-pub mod capacity;
+pub(crate) mod capacity;
 pub mod clock;
 pub mod disk;
 pub mod names;

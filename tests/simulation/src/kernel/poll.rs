@@ -26,7 +26,7 @@ pub(super) struct Descriptors {
 }
 
 /// `None` for a real descriptor.
-pub fn object(descriptor: i32) -> Option<Object> {
+pub(crate) fn object(descriptor: i32) -> Option<Object> {
     let number = usize::try_from(descriptor.checked_sub(FIRST)?).ok()?;
     with(|kernel| kernel.descriptors.objects.get(number).copied())
 }
@@ -66,7 +66,7 @@ impl Kernel {
 }
 
 /// Waits for changes, and fills `events` with them. Returns how many there are.
-pub fn wait(poll: usize, timeout_ms: Option<u64>, events: &mut [libc::epoll_event]) -> usize {
+pub(crate) fn wait(poll: usize, timeout_ms: Option<u64>, events: &mut [libc::epoll_event]) -> usize {
     let deadline = with(|kernel| {
         // Even a poll that need not wait takes time, or a busy thread would stop the clock.
         let is_ready = !kernel.descriptors.polls[poll].is_empty();

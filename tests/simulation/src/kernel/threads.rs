@@ -11,7 +11,7 @@ use super::{Event, HEAP, Kernel, MICROSECOND, MILLISECOND, with};
 
 /// What a thread can wait for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Key {
+pub(crate) enum Key {
     /// Nothing but its deadline.
     Time,
     /// A futex or a condition variable.
@@ -139,7 +139,7 @@ impl Kernel {
 }
 
 /// Blocks the running thread; `false` if the deadline, in true time, came before a wake.
-pub fn wait(key: Key, deadline: Option<u64>) -> bool {
+pub(crate) fn wait(key: Key, deadline: Option<u64>) -> bool {
     let (thread, own, next) = with(|kernel| {
         let thread = kernel.threads.running;
         let waiter = &mut kernel.threads.all[thread];
@@ -159,7 +159,7 @@ pub fn wait(key: Key, deadline: Option<u64>) -> bool {
 }
 
 /// Sleeps for a span of true time.
-pub fn sleep(span: u64) {
+pub(crate) fn sleep(span: u64) {
     wait(Key::Time, Some(with(|kernel| kernel.now) + span));
 }
 
@@ -176,7 +176,7 @@ pub(crate) fn join_process(process: usize) {
     })));
 }
 
-pub fn end() {
+pub(crate) fn end() {
     HEAP.set(None);
     let next = with(|kernel| {
         let thread = kernel.threads.running;

@@ -38,7 +38,7 @@ pub(crate) fn put(key: String, value: Vec<u8>) -> pb::PutRequest {
     pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() }
 }
 
-pub fn write(number: u64, bytes_max: usize) -> pb::TxnRequest {
+pub(crate) fn write(number: u64, bytes_max: usize) -> pb::TxnRequest {
     let puts =
         [put(record_key(number), Vec::new()), put(value_key(number), value(number, bytes_max))];
     let op = |put| pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) };

@@ -1,3 +1,0 @@
-//! Backups of a whole cluster.
-
-pub(crate) mod cluster;

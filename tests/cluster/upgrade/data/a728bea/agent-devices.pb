@@ -1,0 +1,5 @@
+
+:
+mainexample.com/gadgetrecorded"
+
+GADGETrecorded
