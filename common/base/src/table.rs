@@ -12,6 +12,7 @@ pub fn columns(rows: &[Vec<String>], gap: u16, right: Range<usize>) -> Vec<Strin
     let mut ends = Vec::new();
     for (last, cells) in rows.iter().filter_map(|row| row.split_last()) {
         let mut row = Row::from(cells);
+        // A second line would take the next row's last cell.
         row.max_height(1);
         table.add_row(row);
         ends.push(last);
@@ -33,6 +34,8 @@ mod tests {
     fn the_last_cell_is_neither_padded_nor_trimmed_nor_wrapped() {
         let long = "k".repeat(70_000);
         let rows = [["10", "µs", "a "], ["2", "b\nc", &long]].map(|it| it.map(String::from).into());
-        assert_eq!(columns(&rows, 2, 0..1), ["10  µs  a ".to_owned(), format!(" 2  b   {long}")]);
+        let lines = columns(&rows, 2, 0..1);
+        assert_eq!(lines[0], "10  µs  a ");
+        assert_eq!(lines[1].strip_suffix(&long), Some(" 2  b…  "));
     }
 }

@@ -53,17 +53,11 @@ struct ClusterConfiguration {
     control_plane_endpoint: String,
     kubernetes_version: String,
     networking: Networking,
-    #[serde(
-        default,
-        deserialize_with = "or_empty",
-        skip_serializing_if = "Component::is_as_usual"
-    )]
+    #[serde(default, deserialize_with = "or_empty")]
+    #[serde(skip_serializing_if = "Component::is_as_usual")]
     controller_manager: Component,
-    #[serde(
-        default,
-        deserialize_with = "or_empty",
-        skip_serializing_if = "Component::is_as_usual"
-    )]
+    #[serde(default, deserialize_with = "or_empty")]
+    #[serde(skip_serializing_if = "Component::is_as_usual")]
     api_server: Component,
 }
 

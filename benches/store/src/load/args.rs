@@ -4,8 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgMatches, Args, FromArgMatches, Subcommand, ValueEnum};
-use kijabi_store_client::StoreFlags;
-use kijabi_store_client::duration;
+use kijabi_store_client::{StoreFlags, duration};
 
 /// Make load on an etcd endpoint and measure it.
 #[derive(Args, Clone, Debug)]

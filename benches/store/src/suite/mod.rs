@@ -35,8 +35,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures::future::LocalBoxFuture;
 use kijabi_common::clock::{self, Instant};
-use kijabi_store_client::StoreFlags;
-use kijabi_store_client::duration;
+use kijabi_store_client::{StoreFlags, duration};
 use tempfile::TempDir;
 
 pub use self::diff::Diff;
