@@ -33,7 +33,7 @@ pub struct Rotation {
     pub max_backups: usize,
     /// Whether the names of old files have local time.
     #[serde(rename = "localtime")]
-    pub(crate) local_time: bool,
+    pub local_time: bool,
     /// Whether old files are compressed.
     pub compress: bool,
 }

@@ -28,7 +28,6 @@ mod txn;
 mod version;
 
 pub use access::{Access, Exclusive};
-pub(crate) use auth::auth_rows;
 pub use auth::{Auth, Caller, PasswordHash};
 pub use auth_error::AuthError;
 pub use error::Error;

@@ -27,7 +27,7 @@ use crate::version::Version;
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// The smallest lease TTL that is granted.
-    pub(crate) lease_ttl_seconds_min: i64,
+    pub lease_ttl_seconds_min: i64,
 }
 
 impl Default for Settings {

@@ -36,7 +36,7 @@ use self::message::{Request, is_failure, response};
 use self::quota::Quota;
 pub use self::unresolved::{FailedLookup, Unresolved};
 use self::upstream::Upstream;
-pub(crate) use self::upstream::resolv_conf_for_pods;
+pub use self::upstream::resolv_conf_for_pods;
 use self::zone::{Found, Zone};
 use crate::limits::{DNS_CONNECTIONS_MAX, DNS_WAITING_MAX};
 use crate::services::Directory;

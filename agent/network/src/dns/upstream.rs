@@ -224,7 +224,7 @@ impl Upstream {
 /// The node's resolv.conf, for pods and the cluster DNS. As in k3s and kubeadm, the servers behind
 /// systemd-resolved's stub take its place: pods cannot reach it, and it gives answers that are meant
 /// for the host, such as those of `/etc/hosts`.
-pub(crate) fn resolv_conf_for_pods() -> String {
+pub fn resolv_conf_for_pods() -> String {
     without_stub(read("/etc/resolv.conf"), read("/run/systemd/resolve/resolv.conf"))
 }
 

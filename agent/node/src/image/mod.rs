@@ -76,7 +76,7 @@ pub struct Spec {
     /// Ports the image says it serves, as `8080/tcp`.
     pub exposed_ports: Vec<String>,
     /// Working directory.
-    pub(crate) working_dir: Option<String>,
+    pub working_dir: Option<String>,
 }
 
 /// Builds the image: the bytes of a tar that [`import::import`] and `ctr images import` take.

@@ -73,7 +73,7 @@ impl Member {
 #[serde(rename_all = "camelCase")]
 pub struct Status {
     pub is_leader: bool,
-    pub(crate) applied_index: u64,
+    pub applied_index: u64,
     /// How many applied entries it is behind the most advanced member.
     pub lag: u64,
     pub revision: i64,

@@ -95,7 +95,7 @@ pub struct WalOptions {
     /// Size of the entry cache.
     pub cache_bytes_max: usize,
     /// Maximum frame size. A larger length on disk is invalid.
-    pub(crate) frame_bytes_max: usize,
+    pub frame_bytes_max: usize,
     /// Called after each fsync.
     pub on_sync: SyncObserver,
 }

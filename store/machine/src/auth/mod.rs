@@ -11,7 +11,6 @@ mod interval_set;
 pub(crate) mod rows;
 
 pub use caller::Caller;
-pub(crate) use rows::auth_rows;
 
 use std::collections::BTreeMap;
 

@@ -61,22 +61,3 @@ pub(super) fn put_role(batch: &mut StateBatch, role: &Role) {
 pub(super) fn delete_role(batch: &mut StateBatch, name: &str) {
     batch.delete(Table::Cluster, [ROLES, name.as_bytes()].concat());
 }
-
-/// Encodes a complete auth state as a write batch, for a restore.
-pub(crate) fn auth_rows(
-    enabled: bool,
-    revision: u64,
-    users: &[User],
-    roles: &[Role],
-) -> StateBatch {
-    let mut batch = StateBatch::default();
-    put_enabled(&mut batch, enabled);
-    put_revision(&mut batch, revision.max(FIRST_REVISION));
-    for user in users {
-        put_user(&mut batch, user);
-    }
-    for role in roles {
-        put_role(&mut batch, role);
-    }
-    batch
-}

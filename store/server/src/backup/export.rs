@@ -16,15 +16,6 @@ use kijabi_machine::{Row, record_bytes_of_head};
 use kijabi_snapshot::bbolt::{BboltError, Encoder};
 use kijabi_store_base::limits::SNAPSHOT_DISK_RESERVE_BYTES;
 
-/// A written database.
-#[derive(Debug)]
-pub(crate) struct Database {
-    /// The file, to be read from its beginning.
-    pub(crate) file: File,
-    /// Its length.
-    pub(crate) bytes: u64,
-}
-
 /// Why a database was not written.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WriteError {
@@ -148,15 +139,15 @@ impl Export {
 /// Writes the current state into an empty file, without an fsync. Aborts rather than fill the disk.
 pub(crate) fn write_database(
     state: &State,
-    mut file: File,
+    mut file: &File,
     path: &Path,
-) -> Result<Database, WriteError> {
+) -> Result<u64, WriteError> {
     let view = state.view();
     let mut export = Export::measure(&view)?;
     loop {
         let part = export.next_part(&view)?;
         if part.is_empty() {
-            return Ok(Database { file, bytes: export.bytes });
+            return Ok(export.bytes);
         }
         if let Some(available @ ..SNAPSHOT_DISK_RESERVE_BYTES) = space::available(path) {
             return Err(WriteError::DiskFull(available));

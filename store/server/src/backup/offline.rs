@@ -49,9 +49,8 @@ pub fn export(data_dir: &Path, wal_dir: Option<PathBuf>, to: &Path) -> Result<Sa
 pub(super) fn save(state: &State, to: &Path) -> Result<Saved, BackupError> {
     let partial = Partial::private(to).map_err(BackupError::io(to))?;
     let path = partial.path();
-    let file = partial.file().try_clone().map_err(BackupError::io(path))?;
-    let written = write_database(state, file, path);
+    let written = write_database(state, partial.file(), path);
     let written = written.map_err(|error| std::io::Error::other(error.to_string()));
-    let bytes = written.map_err(BackupError::io(path))?.bytes;
+    let bytes = written.map_err(BackupError::io(path))?;
     Ok(seal(partial, bytes, to)?)
 }

@@ -29,7 +29,7 @@ impl Default for State {
 
 /// The result of applying a request.
 #[derive(Debug)]
-pub struct Step {
+pub(crate) struct Step {
     /// The state after it; `None` if it is the same.
     pub state: Option<State>,
     /// Whether backtracking can skip the alternatives to this step.

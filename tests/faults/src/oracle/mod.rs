@@ -13,7 +13,6 @@ mod tests;
 pub use conditions::{Conditions, Life, Member};
 pub use leases::Lease;
 pub(crate) use leases::check_leases;
-pub(crate) use progress::Demand;
 pub use progress::{Hold, Observation, Sign};
 
 const MILLISECOND: u64 = 1000;

@@ -326,17 +326,6 @@ impl RangePlan {
         self.sort.is_none()
     }
 
-    /// Fetches the rows in `part` of an ordered plan.
-    pub(crate) fn fetch_part(
-        &self,
-        part: std::ops::Range<usize>,
-        view: &dyn StateView,
-    ) -> Result<Vec<KeyValue>, Error> {
-        let mut kvs = Vec::new();
-        self.read(part, &self.records(view), |kv| kvs.push(kv))?;
-        Ok(kvs)
-    }
-
     /// Visits the encoded pairs of the rows in `part`. The plan must be resolved.
     pub(crate) fn visit_part(
         &self,
@@ -347,7 +336,7 @@ impl RangePlan {
         self.read(part, &self.records(view), |kv| visit(&kv.encode_to_vec()))
     }
 
-    /// Like [`RangePlan::visit_part`], but in storage order, with each row's position in `part`.
+    /// Visits the encoded pairs of the rows in `part` in storage order, with each row's position in `part`.
     /// Larger parts have better locality.
     pub fn visit_unordered(
         &self,
