@@ -15,6 +15,7 @@ use base64::engine::general_purpose::STANDARD;
 use kijabi_client::election::Pace;
 use kijabi_common::metrics::Component;
 
+use crate::cli::backup::Backup;
 use crate::cli::{Cli, Command};
 use crate::machine::layout;
 use crate::process::{component, logging};

@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::read::moment::Target;
-
 /// The default of an archiver's `--max-lag`.
 pub const MAX_LAG: Duration = Duration::from_secs(10);
 
@@ -15,10 +13,10 @@ pub struct Moment {
     /// The time to restore from an archive, such as 2027-01-04T14:30:00Z; without a zone, this
     /// machine's. [default: the archive's last moment]
     #[arg(long, value_name = "TIME", value_parser = time)]
-    to: Option<u64>,
+    pub(crate) to: Option<u64>,
     /// The revision to restore from an archive.
     #[arg(long, value_name = "N", conflicts_with = "to", value_parser = clap::value_parser!(i64).range(1..))]
-    to_revision: Option<i64>,
+    pub(crate) to_revision: Option<i64>,
     /// The archive's timeline, if several have that moment, as each has a last one; a restored or
     /// emptied source begins one.
     #[arg(long, value_name = "N")]
@@ -31,10 +29,6 @@ impl Moment {
         let flags = "--to, --to-revision and --timeline";
         anyhow::ensure!(self == Self::default(), "{flags} need an archive, and {source} is none");
         Ok(())
-    }
-
-    pub(crate) fn target(self) -> Target {
-        self.to.map(Target::Time).or(self.to_revision.map(Target::Revision)).unwrap_or(Target::Last)
     }
 }
 

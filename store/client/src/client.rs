@@ -211,8 +211,8 @@ impl Client {
     pub async fn learn(&self, member: &Connection) -> Result<Voters, Error> {
         let list = member.member_list(true).await?;
         let pb::ResponseHeader { cluster_id, member_id, .. } = list.header.unwrap_or_default();
-        let mut urls = Vec::new();
-        let mut own = Vec::new();
+        let mut urls: Vec<String> = Vec::new();
+        let mut own: Vec<String> = Vec::new();
         for listed in list.members {
             if listed.id == member_id {
                 own.clone_from(&listed.client_ur_ls);

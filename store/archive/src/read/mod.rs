@@ -4,7 +4,7 @@ pub(crate) mod advice;
 mod database;
 pub(crate) mod deletions;
 mod kubernetes;
-pub(crate) mod moment;
+mod moment;
 pub(crate) mod restore;
 pub(crate) mod verify;
 

@@ -7,6 +7,7 @@ use std::fmt;
 
 use anyhow::{bail, ensure};
 
+use crate::flags::Moment;
 use crate::format::{Header, Mark, Snapshot, time};
 use crate::kept::{Chain, describe};
 
@@ -15,7 +16,7 @@ pub(super) const INEXACT_MS_MAX: u64 = 5_000;
 
 /// A moment to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Target {
+pub(super) enum Target {
     /// The end of the archive.
     Last,
     /// The keys as this revision left them.
@@ -35,6 +36,10 @@ impl fmt::Display for Target {
 }
 
 impl Target {
+    pub(super) fn of(moment: Moment) -> Self {
+        moment.to.map(Self::Time).or(moment.to_revision.map(Self::Revision)).unwrap_or(Self::Last)
+    }
+
     /// Whether a replay onto the snapshot can get there.
     pub(super) fn is_after(self, snapshot: &Snapshot) -> bool {
         match self {

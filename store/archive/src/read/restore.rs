@@ -78,7 +78,7 @@ pub async fn restore(
 ) -> anyhow::Result<Restored> {
     let index = Index::list(folder).await?;
     let chains = Kept::read(&index, folder).await?.chains(&index, folder).await?;
-    let target = moment.target();
+    let target = Target::of(moment);
     let chain = target.chain(&chains, moment.timeline)?;
     let timeline = chain.timeline();
     let mut warnings = Vec::new();
@@ -107,7 +107,7 @@ pub async fn restore(
         let since_ms = Some(since_ms).filter(|it| *it > 0);
         return Ok(Restored { timeline, revision, since_ms, until_ms, warnings, attachments });
     }
-    bail!("{} has no snapshot that is whole: {}", target, warnings.join("; "))
+    bail!("{target} has no snapshot that is whole: {}", warnings.join("; "))
 }
 
 async fn fetch(
