@@ -18,6 +18,7 @@ use kijabi_lifecycle::kubeconfig;
 use kijabi_lifecycle::machine::layout;
 use kijabi_lifecycle::program;
 
+use crate::cli::backup::Backup;
 use crate::cli::{Cli, Command};
 use crate::process::{component, logging};
 use crate::run::assembly::Assembly;
