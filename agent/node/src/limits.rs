@@ -22,8 +22,6 @@ pub(crate) const NODE_REPORT_EVERY: Duration = Duration::from_secs(300);
 pub(crate) const LEASE_SECONDS: i32 = 40;
 /// Events waiting to be sent; more are dropped, as the kubelet drops them.
 pub(crate) const EVENT_QUEUE_MAX: usize = 1_000;
-/// Recent events remembered so that a repeat is counted instead of created.
-pub(crate) const EVENT_MEMORY_MAX: usize = kijabi_client::limits::EVENT_MEMORY_MAX;
 /// Image pulls at one time on a node.
 pub(crate) const PULLS_MAX: usize = 4;
 /// Log rotation: largest size of the current file (the kubelet's `containerLogMaxSize`).

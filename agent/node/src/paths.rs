@@ -15,8 +15,6 @@ pub struct Paths {
     pub socket: PathBuf,
     /// CNI configuration, one file.
     pub cni_conf: PathBuf,
-    /// host-local's record of given addresses.
-    pub(crate) cni_ipam: PathBuf,
     /// Registries' `hosts.toml`, for the user to fill.
     pub certs: PathBuf,
     /// Volumes, hosts files and termination messages, by pod uid.
@@ -45,7 +43,6 @@ impl Paths {
         Self {
             socket: containerd.join("c.sock"),
             cni_conf: data.join("cni/net.d"),
-            cni_ipam: data.join("cni/ipam"),
             certs: data.join("certs.d"),
             pods: data.join("pods"),
             volumes: data.join("volumes"),
@@ -74,11 +71,6 @@ impl Paths {
     /// The device with the addresses of load balancers.
     pub(crate) fn balancers(&self) -> String {
         self.network().balancers()
-    }
-
-    /// The nft table with this node's masquerading rule.
-    pub(crate) fn nft_table(&self) -> String {
-        self.network().nft_table()
     }
 
     /// The cgroup that holds all pods of this node, as an absolute cgroup path.

@@ -45,7 +45,9 @@ pub(super) fn check_skew(
 
 /// Keeps the balancer's list of API servers up to date.
 pub(super) fn follow_servers(servers: Servers, node: Client, balancer: Balancer, stop: &Shutdown) {
-    let follow = move |stop| servers.clone().follow(node.clone(), balancer.clone(), stop);
+    let follow = move |stop| {
+        super::follow_servers::follow(servers.clone(), node.clone(), balancer.clone(), stop)
+    };
     owner().spawn("api-servers", stop, follow);
 }
 

@@ -354,7 +354,7 @@ async fn worker(
     let mut hints = std::pin::pin!(moved::take_hints(data, settings, &ca_pem, &balancer));
     let mut rerouted = std::pin::pin!(async {
         tokio::select! {
-            found = servers.fall_back(data, settings, &ca_pem, &balancer) => found,
+            found = super::follow_servers::fall_back(&servers, data, settings, &ca_pem, &balancer) => found,
             () = address::changed(data, settings) => Ok(()),
         }
     });

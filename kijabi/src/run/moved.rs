@@ -164,7 +164,7 @@ async fn listen(
         if !seen.contains(&Health::Ready) && side.is_other(server).await == Some(false) {
             tracing::info!(%server, "an API server has a new address");
             known.push(server);
-            servers.take(&known, balancer);
+            super::follow_servers::take(&servers, &known, balancer);
         }
         sleep(PAUSE).await;
     }

@@ -9,7 +9,7 @@ use crate::kernel::with;
 use crate::verdict::fail;
 
 /// A segment of the log: so small that a run fills and removes several.
-pub(crate) const SEGMENT_BYTES: u64 = 16 << 10;
+pub const SEGMENT_BYTES: u64 = 16 << 10;
 
 const HEAP_BYTES_MAX: usize = 16 << 20;
 const THREADS_MAX: usize = 64;
@@ -30,7 +30,7 @@ fn check(machine: usize, what: &str, used: usize, most: usize) {
     }
 }
 
-pub(crate) fn check_process(id: usize) {
+pub fn check_process(id: usize) {
     let (machine, heap, threads, sockets) = with(|kernel| {
         let process = &kernel.processes[id];
         let heap = process.heap.load(Ordering::Relaxed).max(0) as usize;
@@ -41,7 +41,7 @@ pub(crate) fn check_process(id: usize) {
     check(machine, "sockets", sockets, SOCKETS_MAX);
 }
 
-pub(crate) fn check_disk(machine: usize, snapshot_count: Option<u64>) {
+pub fn check_disk(machine: usize, snapshot_count: Option<u64>) {
     let names = with(|kernel| kernel.machines[machine].disk.storage.list()).expect("its directory");
     let count = |parent: &str, directories: bool| {
         let below = names.iter().filter(|(path, _)| path.parent() == Some(Path::new(parent)));

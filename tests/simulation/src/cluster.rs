@@ -53,7 +53,7 @@ fn damage_file(member: usize, file: File, harm: Harm, number: u32) -> Result<Str
     Ok(done)
 }
 
-pub(crate) fn strike(fault: StorageFault, conditions: &Conditions) -> Result<String, String> {
+pub fn strike(fault: StorageFault, conditions: &Conditions) -> Result<String, String> {
     tracing::info!("{fault:?}");
     match fault {
         StorageFault::ReadErrors(role, ms) => {
@@ -92,11 +92,11 @@ impl Cluster {
     }
 
     /// Further flags of the member's next starts.
-    pub(crate) fn set_flags(&mut self, member: usize, flags: Vec<String>) {
+    pub fn set_flags(&mut self, member: usize, flags: Vec<String>) {
         self.slots[member].flags = flags;
     }
 
-    pub(crate) fn initial_cluster(&self, members: impl IntoIterator<Item = usize>) -> String {
+    pub fn initial_cluster(&self, members: impl IntoIterator<Item = usize>) -> String {
         let all = members.into_iter().map(|it| format!("m{it}={}", self.peer_url(it)));
         format!("--initial-cluster={}", all.collect::<Vec<_>>().join(","))
     }

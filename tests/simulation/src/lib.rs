@@ -10,7 +10,7 @@ pub mod verdict;
 
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 
-pub(crate) use crate::intercept::space::trap_space_calls;
+pub use crate::intercept::space::trap_space_calls;
 
 /// Moves the calling thread into a simulation with so many machines besides its own.
 pub fn boot(seed: u64, machines: usize) {

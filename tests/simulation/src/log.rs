@@ -43,22 +43,22 @@ pub fn init(shown: Option<Targets>) {
     tracing_subscriber::registry().with(reader).with(filter).init();
 }
 
-pub(crate) fn expect_damage(machine: usize) {
+pub fn expect_damage(machine: usize) {
     seen(|seen| seen.damaged.insert(machine));
 }
 
 /// A new history uses terms again.
-pub(crate) fn forget_terms() {
+pub fn forget_terms() {
     seen(|seen| seen.leaders.clear());
 }
 
 /// The machines from this one on are a cluster of their own.
-pub(crate) fn separate_terms_from(machine: usize) {
+pub fn separate_terms_from(machine: usize) {
     seen(|seen| seen.second = machine);
 }
 
 /// What the members have been through.
-pub(crate) fn summary() -> String {
+pub fn summary() -> String {
     seen(|Seen { leaders, repairs, snapshots, .. }| {
         format!("{} leaders, {snapshots} snapshots installed, {repairs} repairs", leaders.len())
     })

@@ -16,7 +16,7 @@ const MAIN_STACK_BYTES: usize = 8 << 20;
 pub struct Process {
     pub id: usize,
     /// As SIGTERM.
-    pub(crate) terminate: Shutdown,
+    pub terminate: Shutdown,
     killed: Shutdown,
     exit: Arc<OnceLock<String>>,
 }
@@ -27,7 +27,7 @@ impl Process {
         Self::start_with(machine, (config, Options::default()), workers)
     }
 
-    pub(crate) fn start_with(machine: usize, config: (Config, Options), workers: usize) -> Self {
+    pub fn start_with(machine: usize, config: (Config, Options), workers: usize) -> Self {
         Self::spawn(machine, workers, async |process| process.serve(config).await)
     }
 

@@ -12,7 +12,7 @@ pub fn fail(rule: &str, what: &str) -> ! {
 }
 
 /// Any panic fails the seed, even one that the member would catch.
-pub(crate) fn fail_on_panic() {
+pub fn fail_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         // The runtime of a process that has ended is taken from under its threads.

@@ -120,7 +120,7 @@ async fn values_outside_of_enumerations_are_refused() {
     let member = Member::start(Kind::Ours);
     let client = member.grpc().await;
     for (sort_order, sort_target) in [(3, 0), (-1, 0), (0, 5), (1, -1), (i32::MAX, i32::MIN)] {
-        let request = pb::RangeRequest { sort_order, sort_target, ..range("a") };
+        let request = pb::RangeRequest { sort_order, sort_target, ..get("a") };
         let status = client.kv().range(request.clone()).await.unwrap_err();
         let expected = (Code::InvalidArgument, "etcdserver: invalid sort option");
         assert_eq!(said(&status), expected);
@@ -235,7 +235,7 @@ async fn a_streamed_range_adds_up_to_the_plain_one() {
     for at in 0..60 {
         client.kv().put(put(&format!("k{at:02}"), vec![b'v'; 100])).await.unwrap();
     }
-    let all = pb::RangeRequest { range_end: Bytes::from_static(b"l"), ..range("k") };
+    let all = pb::RangeRequest { range_end: Bytes::from_static(b"l"), ..get("k") };
     let requests = [
         all.clone(),
         pb::RangeRequest { limit: 25, ..all.clone() },

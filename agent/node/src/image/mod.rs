@@ -126,19 +126,6 @@ pub fn build(spec: &Spec) -> std::io::Result<Vec<u8>> {
     archive.into_inner()
 }
 
-/// The digest of the manifest inside an archive made by [`build`]: what a pull by digest names.
-pub(crate) fn manifest_digest(archive: &[u8]) -> Option<String> {
-    let mut tar = tar::Archive::new(archive);
-    for entry in tar.entries().ok()? {
-        let entry = entry.ok()?;
-        if entry.path().ok()?.as_os_str() == "index.json" {
-            let index: serde_json::Value = serde_json::from_reader(entry).ok()?;
-            return index["manifests"][0]["digest"].as_str().map(str::to_owned);
-        }
-    }
-    None
-}
-
 fn layer(files: &[File]) -> std::io::Result<Vec<u8>> {
     let mut tar = tar::Builder::new(Vec::new());
     for file in files {
@@ -262,7 +249,6 @@ mod tests {
             .read_to_end(&mut layer)
             .unwrap();
         assert_eq!(config["rootfs"]["diff_ids"][0], super::digest(&layer));
-        assert_eq!(manifest_digest(&archive).as_deref(), index["manifests"][0]["digest"].as_str());
     }
 
     #[test]

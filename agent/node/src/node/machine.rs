@@ -27,6 +27,7 @@ pub struct Machine {
     /// `PRETTY_NAME` of os-release.
     pub(crate) os_image: String,
     /// /etc/machine-id.
+    #[expect(clippy::struct_field_names, reason = "the name in a Node's status")]
     pub(crate) machine_id: String,
     /// DMI product uuid, or the machine id.
     pub(crate) system_uuid: String,

@@ -63,7 +63,7 @@ pub(crate) async fn dial_as(url: &str, user: Option<&str>) -> Option<Connection>
         command_timeout: Some(TIMEOUT),
         ..StoreFlags::default()
     };
-    kijabi_store_client::Client::new(flags).dial(url).await.ok()
+    kijabi_store_client::Client::new(flags).connect(url).await.ok()
 }
 
 /// A source that advertises a relay, so that a standby reaches it in no other way.

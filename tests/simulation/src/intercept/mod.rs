@@ -33,7 +33,7 @@ mod files;
 mod hash_tables;
 mod memory;
 mod sockets;
-pub(crate) mod space;
+pub mod space;
 mod threads;
 mod time;
 
@@ -53,7 +53,7 @@ fn status(outcome: Outcome<()>) -> Option<libc::c_int> {
 }
 
 /// Makes switches between threads cheap: one heap, and a woken thread waits until the waker sleeps.
-pub(crate) fn tune_process() {
+pub fn tune_process() {
     // SAFETY: the parameters are plain numbers. A failure only costs time.
     unsafe {
         libc::mallopt(libc::M_ARENA_MAX, 1);
@@ -64,7 +64,7 @@ pub(crate) fn tune_process() {
 }
 
 /// Ends the process without its exit handlers, which would wait for threads that get no turn.
-pub(crate) fn exit(code: i32) -> ! {
+pub fn exit(code: i32) -> ! {
     // SAFETY: it has no precondition.
     unsafe { libc::_exit(code) }
 }

@@ -9,7 +9,7 @@ use libc::{c_int, c_long, c_void, sock_filter, ucontext_t};
 use crate::kernel::capacity;
 
 /// For the calling thread, and those that it starts.
-pub(crate) fn trap_space_calls() {
+pub fn trap_space_calls() {
     let step = |code: u32, jt, k| sock_filter { code: code as u16, jt, jf: 0, k };
     let mut filter = [
         // The call's number.

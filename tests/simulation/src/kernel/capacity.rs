@@ -14,7 +14,7 @@ const AMPLE_BYTES: u64 = 1 << 40;
 const ALLOCATION_BYTES_MAX: u64 = 16 << 20;
 
 impl Disk {
-    pub(crate) fn used(&self) -> u64 {
+    pub fn used(&self) -> u64 {
         let names = self.storage.list().expect(WORKS).into_iter().filter(|it| is_data(&it.0));
         let size = |path| self.storage.root.join(path).metadata().expect(WORKS).len();
         let by_inode: BTreeMap<_, _> = names.map(|(path, inode)| (inode, size(path))).collect();
@@ -22,7 +22,7 @@ impl Disk {
     }
 }
 
-pub(crate) fn free(path: &Path) -> u64 {
+pub fn free(path: &Path) -> u64 {
     with(|kernel| {
         let disk = &kernel.machines[kernel.owner(path)?].disk;
         Some(disk.capacity?.saturating_sub(disk.used()))
@@ -31,7 +31,7 @@ pub(crate) fn free(path: &Path) -> u64 {
 }
 
 /// Before a file grows to the length that `end` gives for its present one.
-pub(crate) fn grow(descriptor: i32, end: impl FnOnce(u64) -> u64) -> Outcome<()> {
+pub fn grow(descriptor: i32, end: impl FnOnce(u64) -> u64) -> Outcome<()> {
     if with(|kernel| kernel.machines.iter().all(|it| it.disk.capacity.is_none())) {
         return Ok(());
     }
@@ -42,7 +42,7 @@ pub(crate) fn grow(descriptor: i32, end: impl FnOnce(u64) -> u64) -> Outcome<()>
     if needed > 0 && needed > free(&path) { Err(libc::ENOSPC) } else { Ok(()) }
 }
 
-pub(crate) fn allocate(descriptor: i32, end: u64) -> Outcome<()> {
+pub fn allocate(descriptor: i32, end: u64) -> Outcome<()> {
     if end > ALLOCATION_BYTES_MAX {
         return Err(libc::EOPNOTSUPP);
     }

@@ -35,7 +35,7 @@ impl Clock {
 
 impl Kernel {
     /// No two readings are the same, as on a real machine.
-    pub(crate) fn read_clock(&mut self, kind: Kind) -> u64 {
+    pub fn read_clock(&mut self, kind: Kind) -> u64 {
         self.now += 2;
         match kind {
             Kind::Monotonic => self.machines[self.here()].clock.read(self.now),
@@ -44,7 +44,7 @@ impl Kernel {
     }
 
     /// The true time when `span` will have passed on this machine's clock.
-    pub(crate) fn after(&self, span: u64) -> u64 {
+    pub fn after(&self, span: u64) -> u64 {
         self.now + span.saturating_mul(100).div_ceil(self.machines[self.here()].clock.percent)
     }
 

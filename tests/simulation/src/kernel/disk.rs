@@ -17,9 +17,9 @@ pub(super) const WORKS: &str = "the simulation's own directory can be used";
 
 pub struct Disk {
     pub storage: Storage,
-    pub(crate) capacity: Option<u64>,
+    pub capacity: Option<u64>,
     /// Syncs that still end before one hangs until the process does.
-    pub(crate) syncs_left: Option<u32>,
+    pub syncs_left: Option<u32>,
     /// Each process gets a new directory below this one: the threads of the last may still write.
     base: PathBuf,
     mounts: u32,
@@ -53,20 +53,20 @@ impl Disk {
     }
 
     /// Makes the table or log segment that `number` selects unreadable.
-    pub(crate) fn spoil_file(&mut self, number: usize) {
+    pub fn spoil_file(&mut self, number: usize) {
         let names = self.storage.list().expect(WORKS).into_iter();
         let files: Vec<_> =
             names.filter(|(path, _)| path.starts_with("data/member") && is_data(path)).collect();
         self.bad_file = files.get(number % files.len().max(1)).and_then(|(_, inode)| *inode);
     }
 
-    pub(crate) fn wipe(&mut self) {
+    pub fn wipe(&mut self) {
         self.storage = Storage::create(self.next_root()).expect(WORKS);
     }
 }
 
 impl Kernel {
-    pub(crate) fn fail_reads(&mut self, machine: usize, ms: u64) {
+    pub fn fail_reads(&mut self, machine: usize, ms: u64) {
         self.machines[machine].disk.readable_from = self.now + ms * MILLISECOND;
     }
 
@@ -135,7 +135,7 @@ pub fn sync(descriptor: i32) -> Outcome<()> {
 }
 
 /// Before a read at an offset.
-pub(crate) fn read(descriptor: i32) -> Outcome<()> {
+pub fn read(descriptor: i32) -> Outcome<()> {
     with(|kernel| {
         let is_away = |disk: &Disk| kernel.now < disk.readable_from;
         if !kernel.machines.iter().any(|it| is_away(&it.disk) || it.disk.bad_file.is_some()) {
@@ -149,7 +149,7 @@ pub(crate) fn read(descriptor: i32) -> Outcome<()> {
 }
 
 /// Before a write at an offset. A full disk fails the write, or only the sync after it.
-pub(crate) fn write(descriptor: i32, bytes: Range<usize>) -> Outcome<()> {
+pub fn write(descriptor: i32, bytes: Range<usize>) -> Outcome<()> {
     super::capacity::grow(descriptor, |_| bytes.end as u64)?;
     with(|kernel| {
         let machine = &kernel.machines[kernel.here()];

@@ -3,13 +3,13 @@
 //! Threads are real, but only one runs at a time: it goes on until it blocks, and then starts the
 //! thread of the next event. Time passes only between events, and every choice is drawn from the seed.
 
-pub(crate) mod capacity;
+pub mod capacity;
 pub mod clock;
 pub mod disk;
 pub mod names;
 pub mod poll;
 pub mod storage;
-pub(crate) mod tcp;
+pub mod tcp;
 pub mod threads;
 
 use std::cell::Cell;
@@ -24,9 +24,9 @@ use kijabi_faults::oracle::{self, Conditions};
 use rand::rngs::StdRng;
 
 /// Times are nanoseconds since the simulation began.
-pub(crate) const MICROSECOND: u64 = 1000;
-pub(crate) const MILLISECOND: u64 = 1000 * MICROSECOND;
-pub(crate) const SECOND: u64 = 1000 * MILLISECOND;
+pub const MICROSECOND: u64 = 1000;
+pub const MILLISECOND: u64 = 1000 * MICROSECOND;
+pub const SECOND: u64 = 1000 * MILLISECOND;
 
 /// A value, or an `errno`.
 pub type Outcome<T> = Result<T, i32>;
@@ -48,12 +48,12 @@ pub struct Kernel {
 
 pub struct Machine {
     pub faults: oracle::Member,
-    pub(crate) has_power: bool,
+    pub has_power: bool,
     /// Whether its threads often wait for a core.
-    pub(crate) is_busy: bool,
+    pub is_busy: bool,
     pub disk: disk::Disk,
     /// Bytes a second of each of its connections to members, in each direction.
-    pub(crate) link_rate: Option<u64>,
+    pub link_rate: Option<u64>,
     clock: clock::Clock,
 }
 
@@ -62,7 +62,7 @@ pub struct Process {
     /// The threads of one that has ended run on until they notice, cut off from network and disk.
     pub has_ended: bool,
     /// Bytes that its threads have allocated in Rust.
-    pub(crate) heap: &'static AtomicIsize,
+    pub heap: &'static AtomicIsize,
     /// While it is paused, the events of its threads.
     paused: Option<Vec<Event>>,
     /// Apart from the kernel's, so that what a library takes for itself changes no schedule.
@@ -85,7 +85,7 @@ thread_local! {
 }
 
 /// Whether the calling thread's calls to the C library are for the simulated kernel.
-pub(crate) fn is_simulated() -> bool {
+pub fn is_simulated() -> bool {
     HEAP.get().is_some()
 }
 
@@ -144,12 +144,12 @@ impl Kernel {
         self.processes[self.process()].machine
     }
 
-    pub(crate) fn fill_random(&mut self, buffer: &mut [u8]) {
+    pub fn fill_random(&mut self, buffer: &mut [u8]) {
         let process = self.process();
         rand::RngExt::fill(&mut self.processes[process].entropy, buffer);
     }
 
-    pub(crate) fn add_process(&mut self, machine: usize) -> usize {
+    pub fn add_process(&mut self, machine: usize) -> usize {
         self.machines[machine].has_power = true;
         self.processes.push(Process {
             machine,
@@ -171,7 +171,7 @@ impl Kernel {
         }
     }
 
-    pub(crate) fn end_process(&mut self, process: usize) {
+    pub fn end_process(&mut self, process: usize) {
         if !std::mem::replace(&mut self.processes[process].has_ended, true) {
             self.pause(process, false);
             self.close_sockets(process);
@@ -179,7 +179,7 @@ impl Kernel {
         }
     }
 
-    pub(crate) fn cut_power(&mut self, machine: usize) {
+    pub fn cut_power(&mut self, machine: usize) {
         self.machines[machine].has_power = false;
         match self.processes.iter().position(|it| it.machine == machine && !it.has_ended) {
             Some(process) => self.end_process(process),
@@ -187,7 +187,7 @@ impl Kernel {
         }
     }
 
-    pub(crate) fn impose(&mut self, conditions: &Conditions) {
+    pub fn impose(&mut self, conditions: &Conditions) {
         for (number, faults) in conditions.members.iter().enumerate() {
             let machine = &mut self.machines[number];
             machine.clock.set_rate(self.now, faults.clock_percent);

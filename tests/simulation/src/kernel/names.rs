@@ -33,7 +33,7 @@ impl Kernel {
 }
 
 /// Asks the name server of the running thread's machine.
-pub(crate) fn resolve(wanted: &str) -> Option<Ipv4Addr> {
+pub fn resolve(wanted: &str) -> Option<Ipv4Addr> {
     let server = with(|kernel| kernel.machines[kernel.here()].faults.names);
     threads::sleep(MILLISECOND * if let Names::Slow(ms) = server { ms } else { 1 });
     with(|kernel| {

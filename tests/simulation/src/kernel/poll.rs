@@ -26,23 +26,23 @@ pub(super) struct Descriptors {
 }
 
 /// `None` for a real descriptor.
-pub(crate) fn object(descriptor: i32) -> Option<Object> {
+pub fn object(descriptor: i32) -> Option<Object> {
     let number = usize::try_from(descriptor.checked_sub(FIRST)?).ok()?;
     with(|kernel| kernel.descriptors.objects.get(number).copied())
 }
 
 impl Kernel {
-    pub(crate) fn add_descriptor(&mut self, object: Object) -> i32 {
+    pub fn add_descriptor(&mut self, object: Object) -> i32 {
         self.descriptors.objects.push(object);
         FIRST + self.descriptors.objects.len() as i32 - 1
     }
 
-    pub(crate) fn add_poll(&mut self) -> i32 {
+    pub fn add_poll(&mut self) -> i32 {
         self.descriptors.polls.push(Vec::new());
         self.add_descriptor(Object::Poll(self.descriptors.polls.len() - 1))
     }
 
-    pub(crate) fn add_waker(&mut self) -> i32 {
+    pub fn add_waker(&mut self) -> i32 {
         self.add_descriptor(Object::Waker(self.descriptors.objects.len()))
     }
 
@@ -51,11 +51,11 @@ impl Kernel {
         self.notify(object);
     }
 
-    pub(crate) fn unwatch(&mut self, object: Object) {
+    pub fn unwatch(&mut self, object: Object) {
         self.descriptors.watched.remove(&object);
     }
 
-    pub(crate) fn notify(&mut self, object: Object) {
+    pub fn notify(&mut self, object: Object) {
         if let Some(&(poll, _)) = self.descriptors.watched.get(&object)
             && !self.descriptors.polls[poll].contains(&object)
         {
@@ -66,7 +66,7 @@ impl Kernel {
 }
 
 /// Waits for changes, and fills `events` with them. Returns how many there are.
-pub(crate) fn wait(poll: usize, timeout_ms: Option<u64>, events: &mut [libc::epoll_event]) -> usize {
+pub fn wait(poll: usize, timeout_ms: Option<u64>, events: &mut [libc::epoll_event]) -> usize {
     let deadline = with(|kernel| {
         // Even a poll that need not wait takes time, or a busy thread would stop the clock.
         let is_ready = !kernel.descriptors.polls[poll].is_empty();

@@ -39,7 +39,7 @@ impl Storage {
         Ok(Self { root, ..Self::default() })
     }
 
-    pub(crate) fn list(&self) -> io::Result<Names> {
+    pub fn list(&self) -> io::Result<Names> {
         let (mut names, mut directories) = (Names::new(), vec![PathBuf::new()]);
         while let Some(directory) = directories.pop() {
             for entry in fs::read_dir(self.root.join(&directory))? {
@@ -54,7 +54,7 @@ impl Storage {
     }
 
     /// A sync of a file or a directory has ended.
-    pub(crate) fn synced(&mut self, path: &Path, succeeded: bool) -> io::Result<()> {
+    pub fn synced(&mut self, path: &Path, succeeded: bool) -> io::Result<()> {
         let metadata = fs::metadata(path)?;
         if metadata.is_dir() {
             if succeeded {
@@ -72,11 +72,11 @@ impl Storage {
         Ok(())
     }
 
-    pub(crate) fn has_forgotten(&self) -> bool {
+    pub fn has_forgotten(&self) -> bool {
         self.files.values().any(|file| !file.forgotten.is_empty())
     }
 
-    pub(crate) fn written(&mut self, path: &Path, bytes: Range<usize>) -> io::Result<()> {
+    pub fn written(&mut self, path: &Path, bytes: Range<usize>) -> io::Result<()> {
         let pages = bytes.start / PAGE_BYTES..bytes.end.div_ceil(PAGE_BYTES);
         if let Some(file) = self.files.get_mut(&fs::metadata(path)?.ino()) {
             file.forgotten.retain(|page| !pages.contains(page));
@@ -85,7 +85,7 @@ impl Storage {
     }
 
     /// Makes everything durable as it is.
-    pub(crate) fn sync_all(&mut self) -> io::Result<()> {
+    pub fn sync_all(&mut self) -> io::Result<()> {
         self.files.clear();
         self.names = self.list()?;
         let files = self.names.iter().filter(|it| it.1.is_some()).map(|it| self.root.join(it.0));
@@ -93,7 +93,7 @@ impl Storage {
     }
 
     /// The same files in another directory, as durable as they were.
-    pub(crate) fn copy(mut self, root: PathBuf) -> io::Result<Self> {
+    pub fn copy(mut self, root: PathBuf) -> io::Result<Self> {
         let (mut copy, names) = (Self::create(root)?, self.list()?);
         let moved = copy.fill(&names, |path, _| fs::read(self.root.join(path)))?;
         let renumber = |inode| moved.get(&inode).copied().unwrap_or(inode);
@@ -106,7 +106,7 @@ impl Storage {
     }
 
     /// What a power cut may leave, in another directory.
-    pub(crate) fn cut_power(mut self, root: PathBuf, random: &mut StdRng) -> io::Result<Self> {
+    pub fn cut_power(mut self, root: PathBuf, random: &mut StdRng) -> io::Result<Self> {
         let (mut copy, current) = (Self::create(root)?, self.list()?);
         let names = if random.random() { &current } else { &self.names };
         copy.fill(names, |_, inode| {

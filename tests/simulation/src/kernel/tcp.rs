@@ -75,7 +75,7 @@ impl Kernel {
         &mut self.network.sockets[socket]
     }
 
-    pub(crate) fn add_socket(&mut self) -> Outcome<i32> {
+    pub fn add_socket(&mut self) -> Outcome<i32> {
         if self.processes[self.process()].has_ended {
             return Err(libc::ENETDOWN);
         }
@@ -94,7 +94,7 @@ impl Kernel {
         Ok(())
     }
 
-    pub(crate) fn listens(&self, machine: usize, port: u16) -> bool {
+    pub fn listens(&self, machine: usize, port: u16) -> bool {
         self.network.listeners.contains_key(&(machine, port))
     }
 
@@ -113,16 +113,16 @@ impl Kernel {
         self.socket(listener).backlog.pop_front().ok_or(libc::EAGAIN)
     }
 
-    pub(crate) fn address(&self, socket: usize) -> SocketAddrV4 {
+    pub fn address(&self, socket: usize) -> SocketAddrV4 {
         let Socket { machine, port, .. } = self.network.sockets[socket];
         SocketAddrV4::new(names::fixed_address(machine), port)
     }
 
-    pub(crate) fn peer(&self, socket: usize) -> Outcome<usize> {
+    pub fn peer(&self, socket: usize) -> Outcome<usize> {
         self.network.sockets[socket].peer.map(|peer| peer.socket).ok_or(libc::ENOTCONN)
     }
 
-    pub(crate) fn check_socket(&self, socket: usize) -> Outcome<()> {
+    pub fn check_socket(&self, socket: usize) -> Outcome<()> {
         match self.network.sockets[socket].state {
             State::Opening | State::Open => Ok(()),
             State::Broken(error) => Err(error),
@@ -151,7 +151,7 @@ impl Kernel {
         Ok(count)
     }
 
-    pub(crate) fn receive(&mut self, socket: usize, buffer: &mut [u8]) -> Outcome<usize> {
+    pub fn receive(&mut self, socket: usize, buffer: &mut [u8]) -> Outcome<usize> {
         let (checked, own) = (self.check_socket(socket), self.socket(socket));
         if own.received.is_empty() {
             return if own.at_end { Ok(0) } else { checked.and(Err(libc::EAGAIN)) };
@@ -165,13 +165,13 @@ impl Kernel {
         Ok(count)
     }
 
-    pub(crate) fn shut_down(&mut self, socket: usize) {
+    pub fn shut_down(&mut self, socket: usize) {
         if self.socket(socket).state == State::Open {
             self.transmit(socket, Segment::Fin);
         }
     }
 
-    pub(crate) fn close(&mut self, socket: usize) {
+    pub fn close(&mut self, socket: usize) {
         let own = self.socket(socket);
         let has_read_all = std::mem::take(&mut own.received).is_empty();
         let (backlog, machine) = (std::mem::take(&mut own.backlog), own.machine);
@@ -183,7 +183,7 @@ impl Kernel {
         backlog.into_iter().for_each(|waiting| self.close(waiting));
     }
 
-    pub(crate) fn open_sockets(&self, process: usize) -> Vec<usize> {
+    pub fn open_sockets(&self, process: usize) -> Vec<usize> {
         let all = self.network.sockets.iter().enumerate();
         let open = all.filter(|(_, it)| it.process == Some(process) && it.state != State::Closed);
         open.map(|(socket, _)| socket).collect()

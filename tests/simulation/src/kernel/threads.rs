@@ -11,7 +11,7 @@ use super::{Event, HEAP, Kernel, MICROSECOND, MILLISECOND, with};
 
 /// What a thread can wait for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Key {
+pub enum Key {
     /// Nothing but its deadline.
     Time,
     /// A futex or a condition variable.
@@ -64,7 +64,7 @@ impl Kernel {
         self.threads.all[self.threads.running].process
     }
 
-    pub(crate) fn count_threads(&self, process: usize) -> usize {
+    pub fn count_threads(&self, process: usize) -> usize {
         self.threads.all.iter().filter(|it| it.process == process && !it.has_ended).count()
     }
 
@@ -95,7 +95,7 @@ impl Kernel {
         self.schedule(at, event);
     }
 
-    pub(crate) fn is_awaited(&self, key: Key) -> bool {
+    pub fn is_awaited(&self, key: Key) -> bool {
         self.first_waiting(key).is_some()
     }
 
@@ -104,7 +104,7 @@ impl Kernel {
     }
 
     /// Returns how many it woke.
-    pub(crate) fn wake(&mut self, key: Key, most: usize) -> usize {
+    pub fn wake(&mut self, key: Key, most: usize) -> usize {
         for woken in 0..most {
             let Some(thread) = self.first_waiting(key) else { return woken };
             self.threads.waiting.remove(&(key, thread));
@@ -139,7 +139,7 @@ impl Kernel {
 }
 
 /// Blocks the running thread; `false` if the deadline, in true time, came before a wake.
-pub(crate) fn wait(key: Key, deadline: Option<u64>) -> bool {
+pub fn wait(key: Key, deadline: Option<u64>) -> bool {
     let (thread, own, next) = with(|kernel| {
         let thread = kernel.threads.running;
         let waiter = &mut kernel.threads.all[thread];
@@ -159,24 +159,24 @@ pub(crate) fn wait(key: Key, deadline: Option<u64>) -> bool {
 }
 
 /// Sleeps for a span of true time.
-pub(crate) fn sleep(span: u64) {
+pub fn sleep(span: u64) {
     wait(Key::Time, Some(with(|kernel| kernel.now) + span));
 }
 
-pub(crate) fn begin(turn: &Turn) {
+pub fn begin(turn: &Turn) {
     turn.take();
     join_process(with(|kernel| kernel.process()));
 }
 
 /// Moves the running thread to another process.
-pub(crate) fn join_process(process: usize) {
+pub fn join_process(process: usize) {
     HEAP.set(Some(with(|kernel| {
         kernel.threads.all[kernel.threads.running].process = process;
         kernel.processes[process].heap
     })));
 }
 
-pub(crate) fn end() {
+pub fn end() {
     HEAP.set(None);
     let next = with(|kernel| {
         let thread = kernel.threads.running;
@@ -187,7 +187,7 @@ pub(crate) fn end() {
     next.give();
 }
 
-pub(crate) fn await_end(handle: usize) {
+pub fn await_end(handle: usize) {
     let thread = with(|kernel| kernel.threads.handles[&handle]);
     if !with(|kernel| kernel.threads.all[thread].has_ended) {
         wait(Key::End(thread), None);

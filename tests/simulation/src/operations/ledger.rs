@@ -12,13 +12,13 @@ use crate::scenario::plan::KEYS;
 
 /// The writes of one history, by their numbers.
 #[derive(Clone, Default)]
-pub(crate) struct Ledger {
-    pub(crate) sent: BTreeSet<u64>,
+pub struct Ledger {
+    pub sent: BTreeSet<u64>,
     /// With their revisions.
-    pub(crate) acknowledged: BTreeMap<u64, i64>,
+    pub acknowledged: BTreeMap<u64, i64>,
 }
 
-pub(crate) fn record_key(number: u64) -> String {
+pub fn record_key(number: u64) -> String {
     format!("app/{number}")
 }
 
@@ -34,11 +34,11 @@ fn value(number: u64, bytes_max: usize) -> Vec<u8> {
     value
 }
 
-pub(crate) fn put(key: String, value: Vec<u8>) -> pb::PutRequest {
+pub fn put(key: String, value: Vec<u8>) -> pb::PutRequest {
     pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() }
 }
 
-pub(crate) fn write(number: u64, bytes_max: usize) -> pb::TxnRequest {
+pub fn write(number: u64, bytes_max: usize) -> pb::TxnRequest {
     let puts =
         [put(record_key(number), Vec::new()), put(value_key(number), value(number, bytes_max))];
     let op = |put| pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) };
@@ -47,7 +47,7 @@ pub(crate) fn write(number: u64, bytes_max: usize) -> pb::TxnRequest {
 
 impl Ledger {
     /// Judges all keys of a member.
-    pub(crate) fn check(&self, keys: &[KeyValue], bytes_max: usize) -> Result<(), String> {
+    pub fn check(&self, keys: &[KeyValue], bytes_max: usize) -> Result<(), String> {
         let mut found: BTreeMap<_, _> = keys.iter().map(|it| (&it.key[..], it)).collect();
         let mut applied = BTreeMap::new();
         for number in &self.sent {

@@ -11,26 +11,26 @@ use kijabi_proto::mvccpb::KeyValue;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Request, Status};
 
-pub(crate) type Attempt<T> = Result<T, Box<dyn Error>>;
+pub type Attempt<T> = Result<T, Box<dyn Error>>;
 
 /// Each user's name is also its password and its role.
-pub(crate) const ROOT: &str = "root";
+pub const ROOT: &str = "root";
 /// It may use the keys below `app/`.
-pub(crate) const APP: &str = "app";
+pub const APP: &str = "app";
 /// Longer than a member waits for a write.
 const CALL_LIMIT: Duration = Duration::from_secs(8);
 
-pub(crate) async fn in_time<T>(attempt: impl Future<Output = Attempt<T>>) -> Attempt<T> {
+pub async fn in_time<T>(attempt: impl Future<Output = Attempt<T>>) -> Attempt<T> {
     tokio::time::timeout(CALL_LIMIT, attempt).await?
 }
 
-pub(crate) struct Session {
-    pub(crate) client: Client,
+pub struct Session {
+    pub client: Client,
     token: Option<AsciiMetadataValue>,
 }
 
 impl Session {
-    pub(crate) async fn open(endpoint: &str, user: Option<&str>) -> Attempt<Self> {
+    pub async fn open(endpoint: &str, user: Option<&str>) -> Attempt<Self> {
         let client = client::connect(endpoint).await.ok_or("no connection")?;
         let Some(user) = user else { return Ok(Self { client, token: None }) };
         let login = pb::AuthenticateRequest { name: user.into(), password: user.into() };
@@ -38,7 +38,7 @@ impl Session {
         Ok(Self { client, token: Some(token.parse()?) })
     }
 
-    pub(crate) fn request<T>(&self, message: T) -> Request<T> {
+    pub fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.clone());
@@ -46,26 +46,22 @@ impl Session {
         request
     }
 
-    pub(crate) async fn keys(&self) -> Attempt<Vec<KeyValue>> {
+    pub async fn keys(&self) -> Attempt<Vec<KeyValue>> {
         self.range("app/", "app0").await
     }
 
-    pub(crate) async fn range(
-        &self,
-        from: &'static str,
-        to: &'static str,
-    ) -> Attempt<Vec<KeyValue>> {
+    pub async fn range(&self, from: &'static str, to: &'static str) -> Attempt<Vec<KeyValue>> {
         let all = pb::RangeRequest { key: from.into(), range_end: to.into(), ..Default::default() };
         Ok(self.client.kv().range(self.request(all)).await?.into_inner().kvs)
     }
 
-    pub(crate) async fn members(&self) -> Attempt<Vec<pb::Member>> {
+    pub async fn members(&self) -> Attempt<Vec<pb::Member>> {
         let request = self.request(pb::MemberListRequest { linearizable: true });
         Ok(self.client.cluster().member_list(request).await?.into_inner().members)
     }
 
     /// Can be repeated until it succeeds.
-    pub(crate) async fn enable_users(&self) -> Attempt<()> {
+    pub async fn enable_users(&self) -> Attempt<()> {
         let mut auth = AuthClient::new(self.client.channel());
         let exists =
             |it: Status| if it.code() == Code::FailedPrecondition { Ok(()) } else { Err(it) };

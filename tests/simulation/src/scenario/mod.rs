@@ -23,23 +23,23 @@ const LASTING_MS: u64 = 40_000;
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
     pub members: usize,
-    pub(crate) snapshot_count: Option<u64>,
+    pub snapshot_count: Option<u64>,
     /// Further flags of all members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub flags: Vec<String>,
     #[serde(default)]
-    pub(crate) steps: Vec<Action>,
+    pub steps: Vec<Action>,
     /// In place of the steps.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub operations: Option<Plan>,
     /// In place of both: so many rounds of a move to a standby.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) standby_rounds: Option<u32>,
+    pub standby_rounds: Option<u32>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(untagged)]
-pub(crate) enum Action {
+pub enum Action {
     Step(Step),
     Storage(StorageFault),
 }
@@ -47,7 +47,7 @@ pub(crate) enum Action {
 /// The oracle does not excuse a member for these: it still counts towards a majority.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum StorageFault {
+pub enum StorageFault {
     /// All reads of the member fail for so many milliseconds.
     ReadErrors(usize, u64),
     /// Reads of one of its files fail until its process ends. The number selects the file.
@@ -111,7 +111,7 @@ impl Scenario {
     }
 
     /// The schedule that the clients carry out, and the storage fault that goes with each step.
-    pub(crate) fn lower(&self) -> (Schedule, VecDeque<Option<StorageFault>>) {
+    pub fn lower(&self) -> (Schedule, VecDeque<Option<StorageFault>>) {
         let split = |action: &Action| match action {
             Action::Step(step) => (step.clone(), None),
             Action::Storage(fault) => (Step::Wait(0), Some(*fault)),

@@ -4,28 +4,28 @@ use kijabi_faults::schedule::File;
 use serde::{Deserialize, Serialize};
 
 /// Keys whose values are overwritten.
-pub(crate) const KEYS: u64 = 8;
+pub const KEYS: u64 = 8;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
     /// Of the largest value.
-    pub(crate) value_bytes: usize,
-    pub(crate) segment_bytes: u64,
-    pub(crate) disk_bytes: Option<u64>,
+    pub value_bytes: usize,
+    pub segment_bytes: u64,
+    pub disk_bytes: Option<u64>,
     /// Bytes a second of each connection between members.
-    pub(crate) link_rate: Option<u64>,
+    pub link_rate: Option<u64>,
     /// Whether authentication is enabled.
     #[serde(default)]
     pub users: bool,
     /// No member runs before the first. After the last, the data leaves by every way out.
-    pub(crate) steps: Vec<Op>,
+    pub steps: Vec<Op>,
 }
 
 /// Members are named by their numbers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Op {
+pub enum Op {
     Start(usize),
     Kill(usize),
     CutPower(usize),

@@ -15,7 +15,7 @@ const RECORDS_BYTES: u64 = 192 << 10;
 const LINK_RATE_MIN: u64 = 48 << 10;
 
 /// The plan, and the flags of all members.
-pub(crate) fn draw(random: &mut StdRng, members: usize, episodes: u64) -> (Plan, Vec<String>) {
+pub fn draw(random: &mut StdRng, members: usize, episodes: u64) -> (Plan, Vec<String>) {
     let value_bytes: u64 = [20, 3000, 6000, 12_000, 24_000][random.random_range(0..5)];
     let quota = RECORDS_BYTES + KEYS * value_bytes * random.random_range(3..6);
     let segment_bytes = (4 * value_bytes).next_multiple_of(16 << 10);

@@ -15,7 +15,7 @@ struct Setup {
     user: User,
 }
 
-async fn setup(range: &str, ports: (u16, u16)) -> Setup {
+fn setup(range: &str, ports: (u16, u16)) -> Setup {
     let etcd = start_etcd();
     let services = Services::new(connect(&etcd.url), Ranges::of(range.parse().unwrap()), ports);
     Setup { _etcd: etcd, services, user: User::default() }
@@ -45,7 +45,7 @@ fn cluster_ip() -> Value {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn each_service_gets_an_address_of_its_own_until_none_is_left() {
-    let setup = setup("10.0.0.0/29", (30_000, 30_010)).await;
+    let setup = setup("10.0.0.0/29", (30_000, 30_010));
     let mut all = BTreeSet::new();
     for n in 0..6 {
         let service = setup.create(&format!("s{n}"), cluster_ip()).await.unwrap();
@@ -62,7 +62,7 @@ async fn each_service_gets_an_address_of_its_own_until_none_is_left() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn refusals_are_kubernetes_field_errors() {
-    let setup = setup("10.0.0.0/24", (30_000, 30_010)).await;
+    let setup = setup("10.0.0.0/24", (30_000, 30_010));
     let at = |ip: &str| json!({"type": "ClusterIP", "clusterIP": ip, "clusterIPs": [ip]});
     let port = |port: i64| json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": port}]});
     setup.create("one", at("10.0.0.9")).await.unwrap();
@@ -95,7 +95,7 @@ async fn refusals_are_kubernetes_field_errors() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn one_port_may_serve_two_protocols_of_one_service() {
-    let setup = setup("10.0.0.0/24", (30_000, 30_010)).await;
+    let setup = setup("10.0.0.0/24", (30_000, 30_010));
     let both = json!({"type": "NodePort", "ports": [
         {"port": 53, "protocol": "TCP", "nodePort": 30_005},
         {"port": 53, "protocol": "UDP", "nodePort": 30_005},
@@ -110,7 +110,7 @@ async fn one_port_may_serve_two_protocols_of_one_service() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn unused_cluster_ips_and_node_ports_are_released() {
-    let setup = setup("10.0.0.0/24", (30_000, 30_010)).await;
+    let setup = setup("10.0.0.0/24", (30_000, 30_010));
     let node_port = json!({"type": "NodePort", "ports": [{"port": 80}]});
     let old = setup.create("s", node_port).await.unwrap();
     let mut new = old.clone();
@@ -131,7 +131,7 @@ async fn unused_cluster_ips_and_node_ports_are_released() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn the_repair_frees_orphans_and_claims_what_is_held() {
-    let setup = setup("10.0.0.0/24", (30_000, 30_010)).await;
+    let setup = setup("10.0.0.0/24", (30_000, 30_010));
     setup.create("gone", cluster_ip()).await.unwrap();
     let there = json!({"kind": "services", "metadata": {"namespace": "g", "name": "there"},
         "spec": {"type": "ClusterIP", "clusterIP": "10.0.0.5"}});
