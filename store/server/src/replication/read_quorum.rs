@@ -11,13 +11,13 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use kijabi_common::clock::{self, Instant};
+use kijabi_proto::peer::Confirmation;
 use openraft::errors::RaftError;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use openraft::{RaftState, ReadPolicy, ServerState};
 use parking_lot::Mutex;
 
 use super::consensus::{Network, TypeConfig};
-use super::peer::reads::Confirmation;
 use super::peer::wire;
 use super::router::Router;
 use crate::base::error::Error;

@@ -27,8 +27,7 @@ use super::admit::{
 };
 use super::connect::{self, Addresses, Dial, PeerTimeouts, Stream};
 use super::forward::Forwarder;
-use super::reads::{Confirmation, ReadClient};
-use super::renewals::RenewClient;
+use super::reads::ReadClient;
 use super::{tunnel, wire};
 use crate::base::history_id::HistoryId;
 use crate::base::identity::Identity;
@@ -60,8 +59,6 @@ pub(crate) struct Link {
     pub(crate) snapshot_client: Arc<dyn Fn() -> Client + Send + Sync>,
     /// Forwards proposals to the leader, on the control connection.
     pub(crate) proposals: Forwarder,
-    /// Forwards lease renewals to the leader, on the control connection.
-    pub(super) renewals: RenewClient,
     /// For linearizable reads, on the control connection.
     pub(crate) reads: ReadClient,
 }
@@ -268,8 +265,6 @@ impl Peers {
         let channel = new_channel(raft_tasks());
         let membership = MembershipClient::new(channel.clone());
         let tunnels = TunnelClient::with_interceptor(channel.clone(), headers.clone());
-        let renewals = RenewClient::new(channel.clone(), headers.clone());
-        let reads = ReadClient::new(channel.clone(), headers.clone(), self.0.task_group.clone());
         let control = client(channel, headers.clone());
         let log = client(new_channel(raft_tasks()), headers.clone());
         let keepalive = self.0.timeouts.keepalive * SNAPSHOT_KEEPALIVE_FACTOR;
@@ -277,8 +272,7 @@ impl Peers {
         let snapshot_channel =
             move || connect::channel(Arc::clone(&urls), Arc::clone(&tracked_dial), timeouts, None);
         Link {
-            renewals,
-            reads,
+            reads: ReadClient::new(control.clone(), self.0.task_group.clone()),
             proposals: Forwarder::new(control.clone(), self.0.task_group.clone()),
             control,
             membership,
@@ -348,7 +342,7 @@ impl Link {
     /// The leader's read index; `None` if it cannot confirm one in time.
     pub(crate) async fn read_index(
         &self,
-        confirmation: Option<Confirmation>,
+        confirmation: Option<pb::Confirmation>,
         timeout: Duration,
     ) -> Option<LogIndex> {
         tokio::time::timeout(timeout, self.reads.index(confirmation)).await.ok()?

@@ -2,59 +2,20 @@
 
 use std::sync::Arc;
 
-use http::uri::PathAndQuery;
-use kijabi_proto::peer as pb;
+use kijabi_proto::peer::peer_client::PeerClient;
+use kijabi_proto::peer::{Confirmation, ReadRequest, ReadResponse};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::client::Grpc;
-use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
-use tonic_prost::ProstCodec;
+use tonic::{Code, Status};
 
-use super::client::PeerHeaders;
+use super::client::{Client, PeerHeaders};
 use crate::base::identity::Identity;
 use crate::base::ids::MemberId;
 use crate::base::limits::UNANSWERED_READ_REQUESTS_MAX;
 use crate::base::task_group::Spawner;
 
-pub(crate) const PATH: &str = "/kijabi.peer.v1.Peer/Reads";
-
-/// A member's term and the end of its log, by which it confirms the leader of that term.
-#[derive(Clone, Copy, prost::Message)]
-pub(crate) struct Confirmation {
-    #[prost(uint64, tag = "1")]
-    pub(crate) term: u64,
-    #[prost(message, optional, tag = "2")]
-    pub(crate) last: Option<pb::LogId>,
-}
-
-#[derive(Clone, Copy, prost::Message)]
-pub(crate) struct ReadRequest {
-    /// Names it on this stream.
-    #[prost(uint64, tag = "1")]
-    pub(crate) round: u64,
-    /// A follower asks for a read index; a leader asks for a confirmation.
-    #[prost(bool, tag = "2")]
-    pub(crate) wants_index: bool,
-    /// The follower's own, unless it must not be counted.
-    #[prost(message, optional, tag = "3")]
-    pub(crate) confirmation: Option<Confirmation>,
-}
-
-/// Has neither an index nor a confirmation if the member cannot give what was asked for.
-#[derive(Clone, Copy, prost::Message)]
-pub(crate) struct ReadResponse {
-    #[prost(uint64, tag = "1")]
-    pub(crate) round: u64,
-    #[prost(uint64, optional, tag = "2")]
-    pub(crate) index: Option<u64>,
-    #[prost(message, optional, tag = "3")]
-    pub(crate) confirmation: Option<Confirmation>,
-}
-
-type Client = Grpc<InterceptedService<Channel, PeerHeaders>>;
 /// A request's round, and who waits for its response.
 type Waiter = (u64, oneshot::Sender<ReadResponse>);
 
@@ -75,8 +36,7 @@ struct ReadStream {
 }
 
 impl ReadClient {
-    pub(super) fn new(channel: Channel, headers: PeerHeaders, task_group: Spawner) -> Self {
-        let client = Grpc::new(InterceptedService::new(channel, headers));
+    pub(super) fn new(client: Client, task_group: Spawner) -> Self {
         Self { client, task_group, stream: Arc::default() }
     }
 
@@ -119,10 +79,11 @@ impl ReadClient {
 
 /// Whether the member `target` lacks this call. It gets an empty stream.
 pub(crate) async fn is_unimplemented(channel: Channel, own: Identity, target: MemberId) -> bool {
-    let client = Grpc::new(InterceptedService::new(channel, PeerHeaders::new(own, target)));
-    let (_, requests) = mpsc::channel(1);
-    let (_, mut waiters) = mpsc::channel(1);
-    drive(client, requests, &mut waiters).await.is_err_and(|it| it.code() == Code::Unimplemented)
+    let mut client = PeerClient::with_interceptor(channel, PeerHeaders::new(own, target));
+    client
+        .reads(futures::stream::empty::<ReadRequest>())
+        .await
+        .is_err_and(|it| it.code() == Code::Unimplemented)
 }
 
 /// Hands each response to its waiter, until the stream ends.
@@ -131,11 +92,7 @@ async fn drive(
     requests: mpsc::Receiver<ReadRequest>,
     waiters: &mut mpsc::Receiver<Waiter>,
 ) -> Result<(), Status> {
-    client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-    let (requests, path) =
-        (Request::new(ReceiverStream::new(requests)), PathAndQuery::from_static(PATH));
-    let codec = ProstCodec::<ReadRequest, ReadResponse>::default();
-    let mut responses = client.streaming(requests, path, codec).await?.into_inner();
+    let mut responses = client.reads(ReceiverStream::new(requests)).await?.into_inner();
     while let Some(response) = responses.message().await? {
         // READ-1: the response to an earlier request says nothing about a later read.
         let waiter = waiters.try_recv().ok().filter(|(round, _)| *round == response.round);

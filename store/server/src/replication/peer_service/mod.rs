@@ -7,7 +7,6 @@ mod entries;
 mod intake;
 mod proposals;
 mod reads;
-mod renewals;
 mod snapshots;
 mod tunnels;
 mod unknown_senders;
@@ -25,6 +24,7 @@ use kijabi_common::tasks::Shutdown;
 use kijabi_proto::peer::peer_server::{Peer, PeerServer};
 use kijabi_proto::peer::tunnel_server::TunnelServer;
 use kijabi_proto::{EtcdError, etcdserverpb as etcd, peer as pb};
+use kijabi_store_base::limits::LEASE_RENEW_BATCH_MAX;
 use openraft::raft::{AppendError, TransferLeaderError, VoteRequest};
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use prometheus::IntCounter;
@@ -53,6 +53,7 @@ use crate::replication::peer::AppendStreams;
 use crate::replication::peer::LeaderContact;
 use crate::replication::peer::admit::PeerRejection;
 use crate::replication::peer::client::{DAMAGED, DISK_FULL};
+use crate::replication::peer::renewals::EXPIRED;
 use crate::replication::peer::tunnel;
 use crate::replication::peer::wire::{self, Malformed};
 use crate::replication::read_quorum::ReadQuorum;
@@ -132,7 +133,7 @@ impl PeerService {
     /// Whether handling this RPC reads the state machine.
     pub(crate) fn reads_state(path: &str) -> bool {
         let call = path.strip_prefix("/kijabi.peer.v1.Peer/");
-        path == renewals::PATH || matches!(call, Some("Digest" | "LeaseRenew" | "LeaseTimeToLive"))
+        matches!(call, Some("Digest" | "LeaseRenew" | "LeaseRenewMany" | "LeaseTimeToLive"))
     }
 
     /// Admits and dispatches a gRPC request.
@@ -153,15 +154,7 @@ impl PeerService {
                 let mut server = PeerServer::new(self.clone())
                     .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
                     .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
-                let response = match request.uri().path() {
-                    renewals::PATH => {
-                        renewals::handle(self.clone(), request.map(tonic::body::Body::new)).await
-                    }
-                    reads::PATH => {
-                        self.serve_reads(sender, request.map(tonic::body::Body::new)).await
-                    }
-                    _ => server.call(request).await.unwrap_or_else(|never| match never {}),
-                };
+                let Ok(response) = server.call(request).await;
                 response.map(|body| tonic::body::Body::new(body.map_frame(count_bytes(sent))))
             }
             Err(rejection) => {
@@ -393,11 +386,41 @@ impl Peer for PeerService {
         Ok(Response::new(pb::LeaseRenewResponse { ttl: ttls[0] }))
     }
 
+    async fn lease_renew_many(
+        &self,
+        request: Request<pb::LeaseRenewManyRequest>,
+    ) -> Result<Response<pb::LeaseRenewManyResponse>, Status> {
+        let ids = request.into_inner().ids;
+        if ids.len() > LEASE_RENEW_BATCH_MAX {
+            return Err(Status::invalid_argument("too many leases in one call"));
+        }
+        let ttls = self.0.parts.lessor.renew(&ids).await?;
+        Ok(Response::new(pb::LeaseRenewManyResponse { ttls }))
+    }
+
     async fn lease_time_to_live(
         &self,
         request: Request<etcd::LeaseTimeToLiveRequest>,
     ) -> Result<Response<etcd::LeaseTimeToLiveResponse>, Status> {
-        renewals::time_to_live(&*self.0.parts.lessor, request.into_inner()).await
+        let request = request.into_inner();
+        let mut response = Response::new(self.0.parts.lessor.time_to_live(&request).await?);
+        if self.0.parts.lessor.has_expired(request.id) {
+            response.metadata_mut().insert(EXPIRED, 1.into());
+        }
+        Ok(response)
+    }
+
+    type ReadsStream = Pin<Box<dyn Stream<Item = Result<pb::ReadResponse, Status>> + Send>>;
+
+    async fn reads(
+        &self,
+        request: Request<Streaming<pb::ReadRequest>>,
+    ) -> Result<Response<Self::ReadsStream>, Status> {
+        let member = sender(&request)?;
+        let this = self.clone();
+        let responses = request.into_inner().then(move |it| this.clone().answer_read(member, it));
+        let stop = self.0.parts.stop.clone();
+        Ok(Response::new(Box::pin(responses.take_until(async move { stop.wait().await }))))
     }
 
     async fn digest(
