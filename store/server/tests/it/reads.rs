@@ -6,46 +6,20 @@ use kijabi_harness::embedded::Cluster;
 use kijabi_harness::embedded::reconfig::{add_and_start, no_strict_checks};
 use kijabi_harness::poll::eventually;
 use kijabi_harness::web::metric;
-use kijabi_proto::peer::LogId;
+use kijabi_proto::peer::peer_client::PeerClient;
+use kijabi_proto::peer::{Confirmation, LogId, ReadRequest, ReadResponse};
 
 use crate::cluster::peer_request;
 
-#[derive(Clone, Copy, prost::Message)]
-struct Confirmation {
-    #[prost(uint64, tag = "1")]
-    term: u64,
-    #[prost(message, optional, tag = "2")]
-    last: Option<LogId>,
-}
-
-#[derive(Clone, Copy, prost::Message)]
-struct Request {
-    #[prost(bool, tag = "2")]
-    wants_index: bool,
-    #[prost(message, optional, tag = "3")]
-    confirmation: Option<Confirmation>,
-}
-
-#[derive(Clone, Copy, prost::Message)]
-struct Response {
-    #[prost(uint64, optional, tag = "2")]
-    index: Option<u64>,
-    #[prost(message, optional, tag = "3")]
-    confirmation: Option<Confirmation>,
-}
-
 /// Sends one request on the stream of reads, in the name of `sender`.
-async fn ask(cluster: &Cluster, sender: u64, target: usize, request: Request) -> Response {
+async fn ask(cluster: &Cluster, sender: u64, target: usize, request: ReadRequest) -> ReadResponse {
     let status = cluster.client(target).await.status().await.unwrap();
     let header = status.header().unwrap();
     let ids = [header.cluster_id(), sender, header.member_id()].map(|id| format!("{id:x}"));
     let request =
         peer_request(ids.each_ref().map(String::as_str), futures::stream::iter([request]));
     let channel = grpc(&cluster.configs[target].listen_peer_urls[0]).await.channel();
-    let mut client = tonic::client::Grpc::new(channel);
-    client.ready().await.unwrap();
-    let path = "/kijabi.peer.v1.Peer/Reads".parse().unwrap();
-    let responses = client.streaming(request, path, tonic_prost::ProstCodec::default()).await;
+    let responses = PeerClient::new(channel).reads(request).await;
     responses.unwrap().into_inner().message().await.unwrap().unwrap()
 }
 
@@ -58,11 +32,13 @@ async fn only_a_voter_in_the_leaders_term_with_its_whole_log_confirms_its_own_re
     let (leader_id, follower_id) = (cluster.id(leader).await, cluster.id(follower).await);
     cluster.stop(other).await;
     cluster.client(leader).await.put("k", "v", None).await.unwrap();
-    let own = ask(&cluster, leader_id, follower, Request::default()).await.confirmation.unwrap();
+    let own =
+        ask(&cluster, leader_id, follower, ReadRequest::default()).await.confirmation.unwrap();
     cluster.stop(follower).await;
 
     let index = async |sender, confirmation| {
-        ask(&cluster, sender, leader, Request { wants_index: true, confirmation }).await.index
+        let request = ReadRequest { round: 0, wants_index: true, confirmation };
+        ask(&cluster, sender, leader, request).await.index
     };
     assert_eq!(index(follower_id, Some(own)).await, own.last.map(|last| last.index));
     let rolled_back = own.last.map(|last| LogId { index: last.index - 1, ..last });
