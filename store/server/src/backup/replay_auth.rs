@@ -9,9 +9,9 @@ use bytes::Bytes;
 use kijabi_proto::command::auth_change::Change;
 use kijabi_proto::command::{AuthUserCreate, AuthUserPassword};
 use kijabi_proto::etcdstorage::InternalRequest;
+use ring::digest::{SHA256, digest};
 
 use super::BackupError;
-use crate::base::sha256::Sha256;
 
 /// Whether a request changes users or roles.
 pub(super) fn is_change(request: &InternalRequest) -> bool {
@@ -66,9 +66,9 @@ fn derive_hash(user: &str, password: &str, hashed: &str, index: u64) -> Result<B
     }
     // A deterministic salt, so that all members compute the same hash. It need only differ between
     // users and between changes.
-    let digest = Sha256::new().chain_update(index.to_le_bytes()).chain_update(user).finalize();
+    let sum = digest(&SHA256, &[&index.to_le_bytes()[..], user.as_bytes()].concat());
     let mut salt = [0; 16];
-    salt.copy_from_slice(&digest[..16]);
+    salt.copy_from_slice(&sum.as_ref()[..16]);
     let parts = bcrypt::hash_with_salt(password, COST, salt).map_err(|error| to_error(&error))?;
     Ok(parts.to_string().into())
 }

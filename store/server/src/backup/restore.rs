@@ -19,6 +19,7 @@ use kijabi_machine::exchange::{Bucket, FirstMember, Seed, row_crc};
 use kijabi_machine::state::{StateBatch, StateView as _, Table};
 use kijabi_machine::{Machine, Settings};
 use kijabi_snapshot::{HashCheck, SnapshotFile};
+use ring::digest::{Context, SHA256};
 
 use super::import::import_into;
 use super::origin::{LogReport, RESTORED_FILE};
@@ -26,7 +27,6 @@ use super::{BackupError, Source, in_place, takeover};
 use crate::base::history_id::Lineage;
 use crate::base::identity::{self, Identity};
 use crate::base::ids::{MemberId, Term};
-use crate::base::sha256::Sha256;
 use crate::config::{self, Config, Parsed};
 use crate::replication::consensus::{Peer, seed};
 pub(crate) use crate::store::files::MEMBER_DIR;
@@ -312,7 +312,7 @@ pub(super) fn build(
 /// single member need not agree with any other, so it gets a new id at each restore.
 fn fingerprint(
     state: &State,
-    keys: Option<Sha256>,
+    keys: Option<Context>,
     bump: RevisionBump,
     term: Term,
     members: usize,
@@ -321,22 +321,23 @@ fn fingerprint(
         return Ok(kijabi_common::rng::positive_i64().to_string());
     }
     let tables = &Table::ALL[usize::from(keys.is_some())..];
-    let (mut hash, view) = (keys.unwrap_or_else(Sha256::new), state.view());
+    let mut hash = keys.unwrap_or_else(|| Context::new(&SHA256));
+    let view = state.view();
     for &table in tables {
         view.scan(table, &[], None, &mut |key, value| {
             hash_row(&mut hash, table, key, value);
             ControlFlow::Continue(())
         })?;
     }
-    hash.update(term.0.to_le_bytes());
-    hash.update(bump.bump_revision.to_le_bytes());
-    hash.update([u8::from(bump.mark_compacted)]);
-    Ok(base16ct::lower::encode_string(&hash.finalize()[..16]))
+    hash.update(&term.0.to_le_bytes());
+    hash.update(&bump.bump_revision.to_le_bytes());
+    hash.update(&[u8::from(bump.mark_compacted)]);
+    Ok(base16ct::lower::encode_string(&hash.finish().as_ref()[..16]))
 }
 
 /// The part of a [`fingerprint`] for the first table, from the rows that an import copies into it.
-fn hash_keys(source: &Source) -> Result<Sha256, BackupError> {
-    let mut hash = Sha256::new();
+fn hash_keys(source: &Source) -> Result<Context, BackupError> {
+    let mut hash = Context::new(&SHA256);
     source.scan(Bucket::Key, &mut |key, value| {
         if !value.is_empty() {
             hash_row(&mut hash, Table::Key, key, value);
@@ -347,9 +348,9 @@ fn hash_keys(source: &Source) -> Result<Sha256, BackupError> {
 }
 
 /// Must never change: the members of one cluster may be restored by different versions.
-fn hash_row(hash: &mut Sha256, table: Table, key: &[u8], value: &[u8]) {
+fn hash_row(hash: &mut Context, table: Table, key: &[u8], value: &[u8]) {
     for part in [table.name().as_bytes(), key, value] {
-        hash.update((part.len() as u64).to_le_bytes());
+        hash.update(&(part.len() as u64).to_le_bytes());
         hash.update(part);
     }
 }

@@ -5,9 +5,8 @@
 
 use std::fmt;
 
+use ring::digest::SHA256;
 use serde::{Deserialize, Serialize};
-
-use crate::base::sha256::Sha256;
 
 /// The id of a history. A member may not know every part, since earlier versions kept none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,7 +147,8 @@ impl Origin {
 
 /// The start of the SHA-256. Members of different versions compare it, so it must not change.
 pub(crate) fn digest(bytes: &[u8]) -> u64 {
-    Sha256::digest(bytes)[..8].iter().fold(0, |sum, byte| (sum << 8) | u64::from(*byte))
+    let hash = ring::digest::digest(&SHA256, bytes);
+    hash.as_ref()[..8].iter().fold(0, |sum, byte| (sum << 8) | u64::from(*byte))
 }
 
 #[cfg(test)]

@@ -14,7 +14,6 @@ pub(crate) mod machine_lock;
 pub(crate) mod raft_status;
 pub(crate) mod read_view;
 pub(crate) mod role;
-pub(crate) mod sha256;
 pub(crate) mod status;
 pub(crate) mod storage_health;
 pub(crate) mod sync;

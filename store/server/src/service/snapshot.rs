@@ -9,6 +9,7 @@ use bytes::Bytes;
 use kijabi_common::{clock, tasks};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_store_base::limits::SNAPSHOT_STREAMS_MAX;
+use ring::digest::{Context, SHA256};
 use tonic::Status;
 
 use super::maintenance::{STORAGE_VERSION, internal, task_failed};
@@ -16,7 +17,6 @@ use super::range::{MemoryPool, reserve_slot};
 use super::responses::{ResponseStream, Sink};
 use crate::backup::{Export, WriteError};
 use crate::base::read_view::Snapshot;
-use crate::base::sha256::Sha256;
 use crate::replication::consensus::Applier;
 use crate::telemetry::logging::lines;
 use crate::telemetry::metrics::Metrics;
@@ -67,10 +67,15 @@ async fn send(
     mut state: Snapshot,
     blobs: &Sink<pb::SnapshotResponse>,
 ) -> Result<(), Status> {
-    let (mut hash, mut remaining, mut part) = (Sha256::new(), export.bytes, Bytes::new());
+    let mut hash = Context::new(&SHA256);
+    let mut remaining = export.bytes;
+    let mut part = Bytes::new();
     loop {
         let hashed = part.clone();
-        let hashing = run(move || Ok(hash.chain_update(hashed)));
+        let hashing = run(move || {
+            hash.update(&hashed);
+            Ok(hash)
+        });
         let encoding = run(move || Ok((export.next_part(state.view())?, export, state)));
         let sending = async {
             for blob in part.chunks(BLOB_BYTES) {
@@ -90,7 +95,7 @@ async fn send(
     }
     reserve_slot(blobs, &STREAMS)
         .await?
-        .send(response(0, Bytes::copy_from_slice(&hash.finalize())));
+        .send(response(0, Bytes::copy_from_slice(hash.finish().as_ref())));
     Ok(())
 }
 

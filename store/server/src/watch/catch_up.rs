@@ -37,7 +37,9 @@ pub(super) struct HistoryQuery {
 
 impl HistoryQuery {
     pub(super) fn cache_key(&self) -> CacheKey {
-        self.ranges.digest().chain_update([u8::from(self.prev_kv)]).finalize()
+        let mut hash = self.ranges.digest();
+        hash.update(&[u8::from(self.prev_kv)]);
+        hash.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")
     }
 }
 

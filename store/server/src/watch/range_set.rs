@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use kijabi_machine::KeyRange;
-
-use crate::base::sha256::Sha256;
+use ring::digest::{Context, SHA256};
 
 /// A union of key ranges. An end of `None` is unbounded.
 #[derive(Clone, Debug, Default)]
@@ -64,13 +63,16 @@ impl RangeSet {
         self.ranges.iter().map(|(from, to)| KeyRange::Between { from, to: to.as_deref() })
     }
 
-    pub(super) fn digest(&self) -> Sha256 {
+    pub(super) fn digest(&self) -> Context {
+        let mut hash = Context::new(&SHA256);
         // A real end is never empty, so an empty one encodes `None`.
-        let bounds =
-            self.ranges.iter().flat_map(|(from, to)| [from, to.as_deref().unwrap_or_default()]);
-        bounds.fold(Sha256::new(), |hash, key| {
-            hash.chain_update(key.len().to_le_bytes()).chain_update(key)
-        })
+        for key in
+            self.ranges.iter().flat_map(|(from, to)| [from, to.as_deref().unwrap_or_default()])
+        {
+            hash.update(&key.len().to_le_bytes());
+            hash.update(key);
+        }
+        hash
     }
 
     /// Whether `key` is in the set.

@@ -9,11 +9,11 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use kijabi_common::{rng, tasks};
 use parking_lot::Mutex;
+use ring::digest::{Context, SHA256};
 use tokio::sync::{OnceCell, Semaphore};
 
 use crate::base::error::Error;
 use crate::base::limits::{PASSWORD_CHECKS_PER_CONNECTION_MAX, PASSWORD_CHECKS_WAITING_MAX};
-use crate::base::sha256::Sha256;
 
 /// Go's range of bcrypt costs, and its fallback for a cost outside it.
 const COSTS: std::ops::RangeInclusive<u32> = 4..=31;
@@ -114,11 +114,13 @@ impl Passwords {
             return check().await;
         };
         // Include the name, or timing would reveal that two unknown users share a hash.
-        let parts = [name.as_bytes(), hash.as_deref().unwrap_or_default(), password.as_bytes()];
-        let digest = parts.iter().fold(Sha256::new().chain_update(self.salt), |digest, part| {
-            digest.chain_update(part.len().to_le_bytes()).chain_update(part)
-        });
-        let key = digest.finalize();
+        let mut digest = Context::new(&SHA256);
+        digest.update(&self.salt);
+        for part in [name.as_bytes(), hash.as_deref().unwrap_or_default(), password.as_bytes()] {
+            digest.update(&part.len().to_le_bytes());
+            digest.update(part);
+        }
+        let key: [u8; 32] = digest.finish().as_ref().try_into().expect("SHA-256 has 32 bytes");
         let result = get_or_create(&self.logins, key, OnceCell::new);
         let result = result.get_or_try_init(check).await.copied();
         self.logins.lock().remove(&key);

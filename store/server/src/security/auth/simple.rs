@@ -10,9 +10,9 @@ use std::time::Duration;
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::rng;
 use parking_lot::RwLock;
+use ring::digest::SHA256;
 
 use crate::base::limits::SIMPLE_TOKENS_MAX;
-use crate::base::sha256::Sha256;
 
 /// Letters of a token's secret part, as in etcd: about 91 bits.
 const SECRET_LETTERS: usize = 16;
@@ -51,7 +51,8 @@ pub(crate) fn new_secret() -> String {
 // Differs from etcd: its log has the token itself.
 /// The digest that represents a secret in the log and in the table.
 pub(crate) fn digest(secret: &str) -> TokenDigest {
-    Sha256::digest(secret.as_bytes())
+    let hash = ring::digest::digest(&SHA256, secret.as_bytes());
+    hash.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
 impl SimpleTokens {
