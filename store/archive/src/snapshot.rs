@@ -4,7 +4,6 @@
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek as _, Write};
-use std::ops::ControlFlow;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
@@ -106,7 +105,7 @@ fn examine(file: &SnapshotFile, asked: i64) -> anyhow::Result<Facts> {
     let (mut importer, mut batch) = (Taking::default(), StateBatch::default());
     let (mut facts, mut first_row) = (Facts::default(), (0, Vec::new()));
     for bucket in Bucket::ALL {
-        scan(file, bucket, |key, record| {
+        file.try_scan(bucket, &mut |key, record| {
             batch.ops.clear();
             importer.row(bucket, key, record, &mut batch)?;
             match Row::parse(key).filter(|row| bucket == Bucket::Key && row.sub == 0) {
@@ -120,7 +119,7 @@ fn examine(file: &SnapshotFile, asked: i64) -> anyhow::Result<Facts> {
                 }
                 None => {}
             }
-            Ok(())
+            anyhow::Ok(())
         })?;
     }
     (facts.revision, facts.compacted) = (importer.revision(), importer.compacted().unwrap_or(0));
@@ -128,20 +127,6 @@ fn examine(file: &SnapshotFile, asked: i64) -> anyhow::Result<Facts> {
         facts.first_row = fingerprint(&first_row.1);
     }
     Ok(facts)
-}
-
-/// Visits the rows of a bucket until `visit` fails.
-pub(crate) fn scan(
-    file: &SnapshotFile,
-    bucket: Bucket,
-    mut visit: impl FnMut(&[u8], &[u8]) -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    let mut result = Ok(());
-    file.scan(bucket, &mut |key, value| {
-        result = visit(key, value);
-        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-    })?;
-    result
 }
 
 /// Unpacks a snapshot of the archive into `to`, and checks the hash at its end.
@@ -179,16 +164,4 @@ fn copy_checked(mut from: impl Read, to: impl Write) -> io::Result<bool> {
     to.write_all(&buffer)?;
     to.flush()?;
     Ok(sum.finish().as_ref() == buffer)
-}
-
-/// Appends the hash that makes a database a snapshot.
-pub(crate) fn seal(mut file: File) -> io::Result<()> {
-    let (mut sum, mut buffer) = (Context::new(&SHA256), vec![0; BUFFER_BYTES]);
-    file.rewind()?;
-    loop {
-        match file.read(&mut buffer)? {
-            0 => return file.write_all(sum.finish().as_ref()),
-            bytes => sum.update(&buffer[..bytes]),
-        }
-    }
 }

@@ -4,7 +4,7 @@
 //! SHA-256 adds 32.
 
 use std::fs::File;
-use std::io::{Read as _, Seek as _, SeekFrom};
+use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
@@ -143,8 +143,14 @@ fn check_hash(path: &Path, mut file: &File, bytes: u64) -> Result<(), SnapshotEr
     })
 }
 
+/// Makes a snapshot of a database of `bytes`.
+pub fn append_hash(mut file: &File, bytes: u64) -> std::io::Result<()> {
+    let hash = sha256_prefix(file, bytes)?;
+    file.write_all(hash.as_ref())
+}
+
 /// SHA-256 of the first `bytes` of a file. Leaves the cursor there.
-pub(super) fn sha256_prefix(mut file: &File, bytes: u64) -> std::io::Result<Digest> {
+fn sha256_prefix(mut file: &File, bytes: u64) -> std::io::Result<Digest> {
     file.seek(SeekFrom::Start(0))?;
     let mut hash = Context::new(&SHA256);
     let mut reader = file.take(bytes);

@@ -13,7 +13,7 @@ use kijabi_machine::exchange::ExchangeError;
 
 use self::bbolt::BboltError;
 
-pub use file::{HashCheck, SnapshotFile};
+pub use file::{HashCheck, SnapshotFile, append_hash};
 pub use save::{Saved, download, save, seal};
 pub use status::FileStatus;
 

@@ -4,7 +4,6 @@
 //! The stream's last blob is the SHA-256 of the others; a stream that ends without it is truncated.
 
 use std::fs::File;
-use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
@@ -12,7 +11,7 @@ use kijabi_common::tasks;
 use kijabi_files::Partial;
 use kijabi_store_client::{Connection, Error as ClientError};
 
-use super::file::{HASH_BYTES, SECTOR_BYTES, sha256_prefix};
+use super::file::{HASH_BYTES, SECTOR_BYTES, append_hash};
 use super::{FileStatus, HashCheck, SnapshotError, SnapshotFile};
 
 /// A snapshot that was saved.
@@ -56,9 +55,7 @@ async fn receive(member: &Connection, file: &File, bytes_max: u64) -> Result<u64
 
 /// Appends the hash to a database of `bytes` that was written here, and gives the file its name.
 pub fn seal(partial: Partial, bytes: u64, to: &Path) -> Result<Saved, SnapshotError> {
-    let mut file = partial.file();
-    let appended = sha256_prefix(file, bytes).and_then(|hash| file.write_all(hash.as_ref()));
-    appended.map_err(SnapshotError::io(partial.path()))?;
+    append_hash(partial.file(), bytes).map_err(SnapshotError::io(partial.path()))?;
     // The hash was just read back from this file.
     finish(partial, bytes, HashCheck::Skipped, to)
 }

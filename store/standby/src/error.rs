@@ -9,6 +9,8 @@ pub(crate) enum Error {
     Source(source::Error),
     #[error(transparent)]
     Replica(#[from] ReplicaError),
+    #[error(transparent)]
+    Snapshot(#[from] kijabi_snapshot::SnapshotError),
     /// Every member of the source was passed over.
     #[error("{0}")]
     NoMember(Failures<Error>),

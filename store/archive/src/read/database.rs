@@ -13,12 +13,12 @@ use kijabi_machine::exchange::{Bucket, FINISHED_COMPACTION, SCHEDULED_COMPACTION
 use kijabi_proto::etcdstorage::Lease;
 use kijabi_proto::mvccpb::KeyValue;
 use kijabi_snapshot::bbolt::Writer;
-use kijabi_snapshot::{HashCheck, SnapshotFile};
+use kijabi_snapshot::{HashCheck, SnapshotFile, append_hash};
 use prost::Message as _;
 
 use super::Replay;
 use crate::format::Segment;
-use crate::snapshot::{self, scan};
+use crate::snapshot::path_of;
 
 /// For a lease that was gone before the archiver could ask for it.
 const UNKNOWN_TTL_SECONDS: i64 = 60;
@@ -45,7 +45,7 @@ struct Key {
 impl Plan {
     /// Returns a warning if it had to choose a TTL.
     pub(super) fn write(mut self, to: File) -> anyhow::Result<Option<String>> {
-        let base = SnapshotFile::open(&snapshot::path_of(&self.base), HashCheck::Skipped)?;
+        let base = SnapshotFile::open(&path_of(&self.base), HashCheck::Skipped)?;
         let meta = self.meta(&base)?;
         let (compacted, mut keys) = (self.compacted, HashMap::<Box<[u8]>, Key>::new());
         let ttls = self.visit_rows(&base, |row, record| {
@@ -80,10 +80,11 @@ impl Plan {
             writer.bucket(bucket.name())?;
             // The snapshot's alarms are not the moment's.
             if bucket != Bucket::Alarm {
-                scan(&base, bucket, |key, value| Ok(writer.put(key, value)?))?;
+                base.try_scan(bucket, &mut |key, value| anyhow::Ok(writer.put(key, value)?))?;
             }
         }
-        snapshot::seal(writer.finish_unsynced()?.0)?;
+        let (file, bytes) = writer.finish_unsynced()?;
+        append_hash(&file, bytes)?;
         let warning = format!(
             "{unknown} leases get a TTL of {UNKNOWN_TTL_SECONDS} s: they or the source ended before theirs was read"
         );
@@ -94,12 +95,12 @@ impl Plan {
     fn meta(&mut self, base: &SnapshotFile) -> anyhow::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
         let (mut rows, compactions) =
             (BTreeMap::new(), [SCHEDULED_COMPACTION, FINISHED_COMPACTION]);
-        scan(base, Bucket::Meta, |key, value| {
+        base.try_scan(Bucket::Meta, &mut |key, value| {
             if compactions.contains(&key) {
                 self.compacted = self.compacted.max(Row::parse(value).map_or(0, |it| it.main));
             }
             rows.insert(key.to_vec(), value.to_vec());
-            Ok(())
+            anyhow::Ok(())
         })?;
         if self.compacted > 0 {
             rows.extend(compactions.map(|key| (key.to_vec(), Row::first_key_of(self.compacted))));
@@ -113,7 +114,7 @@ impl Plan {
         base: &SnapshotFile,
         mut visit: impl FnMut(Row, KeyValue) -> anyhow::Result<()>,
     ) -> anyhow::Result<HashMap<i64, i64>> {
-        scan(base, Bucket::Key, |key, record| {
+        base.try_scan(Bucket::Key, &mut |key, record| {
             visit(
                 Row::parse(key).context("the snapshot has an invalid row")?,
                 KeyValue::decode(record)?,
@@ -153,10 +154,10 @@ fn write_leases(
     keys: &HashMap<Box<[u8]>, Key>,
     mut ttls: HashMap<i64, i64>,
 ) -> anyhow::Result<usize> {
-    scan(base, Bucket::Lease, |_, record| {
+    base.try_scan(Bucket::Lease, &mut |_, record| {
         let lease = Lease::decode(record)?;
         note_ttl(&mut ttls, lease.id, lease.ttl);
-        Ok(())
+        anyhow::Ok(())
     })?;
     let ids = keys.values().map(|it| it.lease).filter(|id| *id != 0);
     let (ids, mut unknown) = (ids.map(|id| (id.to_be_bytes(), id)).collect::<BTreeMap<_, _>>(), 0);

@@ -2,7 +2,6 @@
 //! last entry replaces it.
 
 use std::fs::File;
-use std::ops::ControlFlow;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::time::Duration;
 
@@ -141,12 +140,10 @@ impl Download {
         bucket: Bucket,
         mut visit: impl FnMut(pb::Row) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let mut result = Ok(());
-        let scanned = self.file.scan(bucket, &mut |key, value| {
-            let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-            result = visit(pb::Row { bucket: bucket.name().to_owned(), key, value });
-            if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        });
-        scanned.map_err(|error| Error::Transient(error.to_string())).and(result)
+        self.file.try_scan(bucket, &mut |key, value| {
+            let key = Bytes::copy_from_slice(key);
+            let value = Bytes::copy_from_slice(value);
+            visit(pb::Row { bucket: bucket.name().to_owned(), key, value })
+        })
     }
 }
