@@ -12,13 +12,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kijabi_server::backup::{Import, Restored, bump, hash_file};
+use kijabi_server::backup::{Import, KvHash, Restored, bump, hash_file};
 use kijabi_snapshot::{HashCheck, SnapshotFile};
 use kijabi_store_client::{Client, StoreFlags};
 
 pub use self::archiver::run as run_archiver;
 use self::flags::Format;
-use self::print::EndpointHash;
 use crate::runtime;
 
 /// Runs `kijabi backup save`.
@@ -126,12 +125,7 @@ fn restored(restored: &Restored, data_dir: &Path, format: Format) -> anyhow::Res
 pub fn hash(args: flags::Hash) -> anyhow::Result<()> {
     let format = args.output.write_out;
     if let Some(file) = &args.file {
-        let hashed = hash_file(SnapshotFile::open(file, HashCheck::IfThere)?, args.rev)?;
-        let hash = EndpointHash {
-            hash: hashed.hash,
-            revision: hashed.revision,
-            compacted: hashed.compacted,
-        };
+        let hash = hash_file(SnapshotFile::open(file, HashCheck::IfThere)?, args.rev)?;
         return print::hashes(&[(file.display().to_string(), hash)], format);
     }
     runtime::run(|_| async move {
@@ -142,8 +136,9 @@ pub fn hash(args: flags::Hash) -> anyhow::Result<()> {
             let member = client.connect(url).await?;
             let hashed = within(flags, url, member.hash(args.rev)).await?;
             let hashed = hashed.map_err(|error| anyhow::anyhow!("{url}: {}", error.reason()))?;
-            let hash = EndpointHash {
+            let hash = KvHash {
                 hash: hashed.hash,
+                current: hashed.header.unwrap_or_default().revision,
                 revision: hashed.hash_revision,
                 compacted: hashed.compact_revision,
             };

@@ -7,18 +7,10 @@ use anyhow::Context as _;
 use comfy_table::presets::ASCII_FULL_CONDENSED;
 use comfy_table::{LineStyle, Table};
 use kijabi_common::size::size;
-use kijabi_server::backup::Restored;
+use kijabi_server::backup::{KvHash, Restored};
 use kijabi_snapshot::FileStatus;
 
 use super::flags::Format;
-
-/// The hash of the key space of a member or a file.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct EndpointHash {
-    pub(crate) hash: u32,
-    pub(crate) revision: i64,
-    pub(crate) compacted: i64,
-}
 
 pub(super) fn status(status: &FileStatus, format: Format) -> anyhow::Result<()> {
     let row = vec![
@@ -46,17 +38,17 @@ pub(super) fn restored(restored: &Restored, data_dir: &Path, format: Format) -> 
     print(&heads, &[row], &serde_json::to_value(restored)?, format)
 }
 
-pub(super) fn hashes(hashes: &[(String, EndpointHash)], format: Format) -> anyhow::Result<()> {
+pub(super) fn hashes(hashes: &[(String, KvHash)], format: Format) -> anyhow::Result<()> {
     let rows: Vec<Vec<String>> = hashes
         .iter()
         .map(|(name, hash)| {
-            let EndpointHash { hash, revision, compacted } = hash;
+            let KvHash { hash, revision, compacted, .. } = hash;
             vec![name.clone(), hash.to_string(), revision.to_string(), compacted.to_string()]
         })
         .collect();
     let json: Vec<serde_json::Value> = hashes
         .iter()
-        .map(|(name, EndpointHash { hash, revision, compacted })| {
+        .map(|(name, KvHash { hash, revision, compacted, .. })| {
             let hash =
                 serde_json::json!({"hash": hash, "revision": revision, "compacted": compacted});
             serde_json::json!({ "endpoint": name, "hashKV": hash })

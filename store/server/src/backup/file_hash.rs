@@ -14,21 +14,10 @@ use kijabi_snapshot::{SnapshotError, SnapshotFile};
 
 use super::BackupError;
 use crate::base::machine_lock::MachineLock;
-use crate::store::hash::hash_kv;
-
-/// The hash of a file's key space.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FileHash {
-    /// The hash.
-    pub hash: u32,
-    /// The hashed revision.
-    pub revision: i64,
-    /// The compacted revision.
-    pub compacted: i64,
-}
+use crate::store::hash::{KvHash, hash_kv};
 
 /// The hash of the key space at `revision`; 0 is the last one.
-pub fn hash_file(file: SnapshotFile, revision: i64) -> Result<FileHash, BackupError> {
+pub fn hash_file(file: SnapshotFile, revision: i64) -> Result<KvHash, BackupError> {
     let path = file.path().to_owned();
     let mut importer = Taking::default();
     let mut batch = StateBatch::default();
@@ -44,9 +33,8 @@ pub fn hash_file(file: SnapshotFile, revision: i64) -> Result<FileHash, BackupEr
     meta.write(&batch);
     let state = Arc::new(FileState { file, meta });
     let machine = Machine::open(Arc::clone(&state) as _, Settings::default())?;
-    let hashed = hash_kv(&MachineLock::new(machine), &*state, revision)
-        .map_err(|error| BackupError::Settings(format!("{}: {error}", path.display())))?;
-    Ok(FileHash { hash: hashed.hash, revision: hashed.revision, compacted: hashed.compacted })
+    hash_kv(&MachineLock::new(machine), &*state, revision)
+        .map_err(|error| BackupError::Settings(format!("{}: {error}", path.display())))
 }
 
 /// Adapts a file's key space to a read-only state.

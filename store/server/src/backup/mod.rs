@@ -30,13 +30,15 @@ use kijabi_machine::state::StateError;
 use kijabi_snapshot::SnapshotError;
 
 pub(crate) use export::{Export, WriteError, write_database};
-pub use file_hash::{FileHash, hash_file};
+pub use file_hash::hash_file;
 pub use import::{Import, Source};
 pub use inspect::keys;
 pub use offline::export;
 pub(crate) use restore::{MEMBER_DIR, STAGING};
 pub use restore::{NewMember, Restored};
 pub use salvage::{Salvaged, salvage};
+
+pub use crate::store::hash::KvHash;
 
 /// Why an export, an import or a restore failed.
 #[derive(Debug, thiserror::Error)]

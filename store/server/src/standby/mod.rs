@@ -12,7 +12,7 @@ use kijabi_proto::standby::{Progress, PromoteRequest};
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
-pub use self::replica::{Hash, Replica, ReplicaError};
+pub use self::replica::{Replica, ReplicaError};
 pub use crate::base::door::Demands;
 use crate::config::Config;
 

@@ -31,15 +31,6 @@ pub enum ReplicaError {
     Failed(String),
 }
 
-/// The result of `HashKV`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Hash {
-    /// The hash.
-    pub hash: u32,
-    /// The compacted revision, on which it depends.
-    pub compacted: i64,
-}
-
 impl From<Error> for ReplicaError {
     fn from(error: Error) -> Self {
         match error {
@@ -114,14 +105,14 @@ impl Replica {
         &self,
         revision: i64,
         restored: Option<i64>,
-    ) -> Result<Option<Hash>, ReplicaError> {
+    ) -> Result<Option<hash::KvHash>, ReplicaError> {
         let machine = self.0.serializable().shared();
         let hashing = move || {
             let state = machine.read().state();
             hash::hash_kv_restored(&machine, &*state, revision, restored)
         };
         match tasks::upkeep("hash of a standby", hashing).await.ok_or(Error::Stopped)? {
-            Ok(it) => Ok(Some(Hash { hash: it.hash, compacted: it.compacted })),
+            Ok(it) => Ok(Some(it)),
             Err(error @ kijabi_machine::Error::State(_)) => Err(Error::from(error).into()),
             Err(_) => Ok(None),
         }

@@ -31,14 +31,15 @@ pub(crate) const CHECKED_BYTES_MAX: u64 = 8 << 30;
 
 /// A hash and the revisions that it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct KvHash {
-    pub(crate) hash: u32,
+pub struct KvHash {
+    /// The result of `HashKV`.
+    pub hash: u32,
     /// The current revision.
-    pub(crate) current: i64,
+    pub current: i64,
     /// The compacted revision.
-    pub(crate) compacted: i64,
+    pub compacted: i64,
     /// The last revision included.
-    pub(crate) revision: i64,
+    pub revision: i64,
 }
 
 /// The hashes of recent compactions, each computed before its rows were deleted. They are lost at a
