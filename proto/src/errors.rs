@@ -49,8 +49,6 @@ etcd_errors! {
     LeaseNotFound, NotFound, "etcdserver: requested lease not found";
     LeaseExist, FailedPrecondition, "etcdserver: lease already exists";
     LeaseTtlTooLarge, OutOfRange, "etcdserver: too large lease TTL";
-    WatchCanceled, Cancelled, "etcdserver: watch canceled";
-    MemberExist, FailedPrecondition, "etcdserver: member ID already exist";
     PeerUrlExist, FailedPrecondition, "etcdserver: Peer URLs already exists";
     MemberNotEnoughStarted, FailedPrecondition,
         "etcdserver: re-configuration failed due to not enough started members";
@@ -97,8 +95,6 @@ etcd_errors! {
         "etcdserver: request timed out, possibly due to previous leader failure";
     TimeoutDueToConnectionLost, Unavailable,
         "etcdserver: request timed out, possibly due to connection lost";
-    TimeoutWaitAppliedIndex, Unavailable,
-        "etcdserver: request timed out, waiting for the applied index took too long";
     Unhealthy, Unavailable, "etcdserver: unhealthy cluster";
     Corrupt, DataLoss, "etcdserver: corrupt cluster";
     NotSupportedForLearner, FailedPrecondition, "etcdserver: rpc not supported for learner";
@@ -109,8 +105,6 @@ etcd_errors! {
         "etcdserver: wrong downgrade target version format";
     InvalidDowngradeTargetVersion, InvalidArgument,
         "etcdserver: invalid downgrade target version";
-    ClusterVersionUnavailable, FailedPrecondition,
-        "etcdserver: cluster version not found during downgrade";
     DowngradeInProcess, FailedPrecondition,
         "etcdserver: cluster has a downgrade job in progress";
     NoInflightDowngrade, FailedPrecondition, "etcdserver: no inflight downgrade job";
@@ -127,11 +121,7 @@ impl EtcdError {
 
     /// The error as grpc-go formats it, for where etcd embeds one in a string.
     pub fn go_text(self) -> String {
-        let code = match self.code() {
-            Code::Cancelled => "Canceled".into(),
-            code => format!("{code:?}"),
-        };
-        format!("rpc error: code = {code} desc = {}", self.text())
+        format!("rpc error: code = {:?} desc = {}", self.code(), self.text())
     }
 }
 

@@ -25,12 +25,7 @@ impl Checkpoint {
     }
 
     /// Opens the checkpoint read-only. Concurrent readers are allowed.
-    pub fn read(&self) -> Result<State, StateError> {
-        Ok(self.load()?)
-    }
-
-    /// [`Checkpoint::read`] with a classified fault.
-    pub fn load(&self) -> Result<State, Fault> {
+    pub fn read(&self) -> Result<State, Fault> {
         State::open_read_only(&self.path)
     }
 }

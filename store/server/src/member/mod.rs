@@ -139,11 +139,6 @@ impl Member {
         &self.addresses.peers
     }
 
-    /// The TCP addresses of `--listen-metrics-urls`.
-    pub fn monitoring_addrs(&self) -> &[SocketAddr] {
-        &self.addresses.metrics
-    }
-
     /// The URLs it listens on for clients.
     pub fn client_urls(&self) -> Vec<String> {
         self.addresses.client_urls.clone()

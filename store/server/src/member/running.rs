@@ -54,7 +54,6 @@ pub(super) struct RunningMember {
 #[derive(Clone)]
 pub(super) struct Addresses {
     pub(super) clients: Vec<SocketAddr>,
-    pub(super) metrics: Vec<SocketAddr>,
     pub(super) peers: Vec<SocketAddr>,
     pub(super) client_urls: Vec<String>,
 }
@@ -63,7 +62,6 @@ impl Addresses {
     fn new(listeners: &Listeners) -> Self {
         Self {
             clients: listeners.clients().filter_map(BoundListener::address).collect(),
-            metrics: listeners.metrics().filter_map(BoundListener::address).collect(),
             peers: listeners.peers().filter_map(BoundListener::address).collect(),
             client_urls: listeners.clients().flat_map(BoundListener::urls).collect(),
         }

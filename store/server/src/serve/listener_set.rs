@@ -66,11 +66,6 @@ impl Listeners {
         self.clients.iter().map(Arc::as_ref)
     }
 
-    /// The listeners of `--listen-metrics-urls`.
-    pub(crate) fn metrics(&self) -> impl Iterator<Item = &BoundListener> {
-        self.metrics.iter().map(Arc::as_ref)
-    }
-
     /// The peer listeners.
     pub(crate) fn peers(&self) -> impl Iterator<Item = &BoundListener> {
         self.peers.iter().map(Arc::as_ref)

@@ -157,7 +157,7 @@ impl Scrub {
         let checkpoint = self.applier.checkpoint().await?;
         let state = self.applier.state();
         self.run_throttled(delay, move |throttle| {
-            let read = checkpoint.load().and_then(|copy| copy.verify(throttle));
+            let read = checkpoint.read().and_then(|copy| copy.verify(throttle));
             // A member that stops waits for its state, and so for the checkpoint's removal.
             drop((checkpoint, state));
             read
