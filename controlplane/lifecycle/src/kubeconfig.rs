@@ -45,23 +45,13 @@ fn drop_managed_fields(mut request: http::Request<Body>) -> http::Request<Body> 
     request
 }
 
-/// A client of the API server from the text of a kubeconfig.
-pub async fn client(kubeconfig: &str) -> anyhow::Result<Client> {
-    client_via(kubeconfig, None).await
-}
-
-/// Like `client`, optionally overriding the server address.
-pub async fn client_via(kubeconfig: &str, server: Option<SocketAddr>) -> anyhow::Result<Client> {
-    connect(config(kubeconfig, server).await?, None)
-}
-
-/// Like `client_via`, and counts the requests in a component's metrics.
-pub async fn client_for(
-    component: Component,
+/// A client from the text of a kubeconfig. Its requests count in the metrics of the component `of`.
+pub async fn client(
     kubeconfig: &str,
     server: Option<SocketAddr>,
+    of: Option<Component>,
 ) -> anyhow::Result<Client> {
-    connect(config(kubeconfig, server).await?, Some(component))
+    connect(config(kubeconfig, server).await?, of)
 }
 
 /// The settings of a client that trusts the kubeconfig's server but presents none of its credentials.
@@ -78,6 +68,5 @@ pub async fn anonymous_config(
 pub async fn client_of_file(path: &Path, of: Option<Component>) -> anyhow::Result<Client> {
     let text =
         config_text::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let client = config(&text, None).await.and_then(|config| connect(config, of));
-    client.with_context(|| format!("in {}", path.display()))
+    client(&text, None, of).await.with_context(|| format!("in {}", path.display()))
 }

@@ -65,14 +65,14 @@ impl ControlPlaneClients<'_> {
                 serving::start_in_machine(port, address, reviewer, roles.stopping()).await?;
             }
         }
-        let client = kubeconfig::client_for(Component::Scheduler, &scheduler, self.via).await?;
+        let client = kubeconfig::client(&scheduler, self.via, Some(Component::Scheduler)).await?;
         let (identity, config) = (self.identity.clone(), kijabi_scheduler::Config::default());
         let options =
             kijabi_scheduler::Options { client, identity, config, pace: self.paces.of_role() };
         roles.start_scheduler(options, Some(self.data.to_owned()));
 
         let anonymous = kubeconfig::anonymous_config(&manager, self.via).await?;
-        let client = kubeconfig::client_for(Component::Controllers, &manager, self.via).await?;
+        let client = kubeconfig::client(&manager, self.via, Some(Component::Controllers)).await?;
         let options = kijabi_controllers::Options {
             anonymous_client: Some(kubeconfig::connect(anonymous, Some(Component::Controllers))?),
             root_ca_pem: self.pki.ca_pem().to_owned(),
@@ -85,7 +85,7 @@ impl ControlPlaneClients<'_> {
         roles.start_controllers(options, Components::load(self.data)?.controllers);
 
         let options = kijabi_ingress::Options {
-            client: kubeconfig::client_via(&kubeconfig(up::INGRESS_USER)?, self.via).await?,
+            client: kubeconfig::client(&kubeconfig(up::INGRESS_USER)?, self.via, None).await?,
             address: self.ingress_address,
             ports: (self.ingress_ports.0, self.ingress_ports.1),
             domain: Some(self.cluster_domain.to_owned()),

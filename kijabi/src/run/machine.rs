@@ -274,7 +274,7 @@ async fn start_control_plane_clients(
 ) -> anyhow::Result<kube::Client> {
     let (address, stop) = (balancer.address(), roles.stopping());
     let node = pki.node_kubeconfig(&settings.node_name)?;
-    let node = kubeconfig::client_for(Component::Kubelet, &node, Some(address)).await?;
+    let node = kubeconfig::client(&node, Some(address), Some(Component::Kubelet)).await?;
     chores::follow_servers(servers, node.clone(), balancer.clone(), stop);
 
     let holder = lease_identity::name(data, &settings.node_name)?;
@@ -294,7 +294,7 @@ async fn start_control_plane_clients(
     };
     control_plane.start(roles).await?;
 
-    let admin = kubeconfig::client_via(&pki.admin_kubeconfig()?, Some(address)).await?;
+    let admin = kubeconfig::client(&pki.admin_kubeconfig()?, Some(address), None).await?;
     if let Some(address) = settings.cluster.floating_address {
         let options = floating::Options {
             address,

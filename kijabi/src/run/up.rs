@@ -133,7 +133,7 @@ async fn start_clients(
         ingress_ports: args.disabled.ingress_ports(args.ingress_ports),
     };
     control_plane.start(roles).await?;
-    let admin = kubeconfig::client(&pki.admin_kubeconfig()?).await?;
+    let admin = kubeconfig::client(&pki.admin_kubeconfig()?, None, None).await?;
     // A simulated cluster has only Kubernetes' kinds, unless it is given manifests.
     if args.hollow == 0 || data.join(kijabi_lifecycle::machine::layout::MANIFESTS_DIR).exists() {
         let port = api.local_addr().port();
@@ -183,8 +183,8 @@ async fn agent_config(
     node_name: &str,
     pki: &Pki,
 ) -> anyhow::Result<kijabi_agent::Config> {
-    let client =
-        kubeconfig::client_for(Component::Kubelet, &pki.node_kubeconfig(node_name)?, None).await?;
+    let node = pki.node_kubeconfig(node_name)?;
+    let client = kubeconfig::client(&node, None, Some(Component::Kubelet)).await?;
     let agent = data.join(AGENT_DIR);
     std::fs::create_dir_all(&agent).context("cannot create the agent's directory")?;
     let mut addresses = vec![IpAddr::V4(Ipv4Addr::LOCALHOST)];

@@ -16,7 +16,6 @@ use kijabi_lifecycle::cluster::access;
 use kijabi_lifecycle::cluster::survey::Survey;
 use kijabi_lifecycle::cluster::voters::{self, Effect};
 use kijabi_lifecycle::cluster::{cluster_info, split};
-use kijabi_lifecycle::kubeconfig;
 use kijabi_lifecycle::machine::address_state::AddressState;
 use kijabi_lifecycle::machine::servers::Servers;
 use kijabi_lifecycle::machine::settings::Settings;
@@ -234,11 +233,10 @@ async fn delete_node(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     }
     // A copy of a machine's disk has its settings, but not its address.
     ensure!(address::check(settings).is_ok(), "{} is not this machine's address", settings.node_ip);
-    let kubeconfig = std::fs::read_to_string(data.join(layout::ADMIN_KUBECONFIG))?;
     let servers = Servers::new(data, None, &settings.node_name).known(&settings.api_servers);
     let mut outcome = Ok(());
     for server in servers.into_iter().filter(|server| server.ip() != settings.node_ip) {
-        let client = kubeconfig::client_via(&kubeconfig, Some(server)).await?;
+        let client = api::client_via(data, server).await?;
         let deleted = tokio::time::timeout(DELETE_TIMEOUT, delete_via(client, server, settings));
         outcome = deleted.await.unwrap_or_else(|_| Err(anyhow!("{server} does not answer")));
         if outcome.is_ok() {

@@ -174,7 +174,7 @@ async fn hand_over(
     shutdown: &Shutdown,
 ) -> anyhow::Result<i32> {
     if args.controllers == Controllers::All && args.nodes > 0 {
-        let client = kubeconfig::client(kubeconfig).await?;
+        let client = kubeconfig::client(kubeconfig, None, None).await?;
         // A saved cluster may have a webhook that refuses this.
         if let Err(error) = super::provision::enable(client, args.nodes).await {
             tracing::warn!("claims and load balancers may stay pending: {error:#}");

@@ -37,7 +37,7 @@ pub(crate) async fn run(
     ready: &Shutdown,
     roles: &Assembly,
 ) -> anyhow::Result<()> {
-    let client = kubeconfig::client(kubeconfig).await?;
+    let client = kubeconfig::client(kubeconfig, None, None).await?;
     let usual = |it: Family| it.pick("172.16.0.0/12", "fd00:16::/48");
     let usual: Vec<_> = server.service_ranges().all().families().iter().map(usual).collect();
     let pods: Dual<IpNet> = pods.unwrap_or(&usual.join(",")).parse().map_err(anyhow::Error::msg)?;

@@ -84,11 +84,13 @@ impl Cluster {
         let direct = self.pki.admin_kubeconfig_via(self.masters[0].api)?;
         kijabi_pki::write_private(&self.path(DIRECT_KUBECONFIG), direct.as_bytes())?;
         let pods: Dual<IpNet> = POD_RANGE.parse().map_err(anyhow::Error::msg)?;
-        let mut config =
-            kijabi_agent::hollow::Config::new(kubeconfig::client(&kubeconfig).await?, NODES);
+        let mut config = kijabi_agent::hollow::Config::new(
+            kubeconfig::client(&kubeconfig, None, None).await?,
+            NODES,
+        );
         config.families = pods.families();
         nodes.start_hollow_nodes(config);
-        kubeconfig::client(&kubeconfig).await
+        kubeconfig::client(&kubeconfig, None, None).await
     }
 
     /// Starts those that do not run, and waits until all are ready.
@@ -102,7 +104,7 @@ impl Cluster {
         }
         let kubeconfig = self.pki.admin_kubeconfig()?;
         let waits = self.masters.iter_mut().map(async |master| {
-            let client = kubeconfig::client_via(&kubeconfig, Some(master.api)).await?;
+            let client = kubeconfig::client(&kubeconfig, Some(master.api), None).await?;
             let (child, _) = master.process.as_mut().context("it was not started")?;
             tokio::select! {
                 ready = until(master.name, async || api::is_ready(&client).await) => ready,

@@ -13,12 +13,10 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_agent::server::AdminHandler;
-use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::timeout;
 
-use crate::kubeconfig;
 use crate::machine::applied::Applied;
 use crate::machine::components::SCHEDULER_FILE;
 use crate::machine::configuration::Configuration;
@@ -26,7 +24,7 @@ use crate::machine::reachability::{self, Target};
 use crate::machine::settings::{Cluster, Settings};
 use crate::machine::table::{self, BACKUP, ENCRYPTION, SCHEDULER};
 use crate::machine::values::{self, Values, items, show};
-use crate::machine::{api, layout, public};
+use crate::machine::{api, public};
 
 const PATH: &str = "/kijabi/report";
 /// The maximum request size. A response may be twice its request's size, plus `SLACK_BYTES`.
@@ -176,10 +174,7 @@ pub async fn probe(targets: Vec<Target>) -> Vec<Probed> {
 /// Fetches a node's report. `None` from an agent that runs alone.
 pub async fn ask(data: &Path, node: &Node, targets: &[Target]) -> anyhow::Result<Option<Report>> {
     let asked = async {
-        let address = reachability::agent(node).await.context("its Node has no address")?;
-        let kubeconfig = std::fs::read_to_string(data.join(layout::ADMIN_KUBECONFIG))?;
-        let mut config = kubeconfig::config(&kubeconfig, Some(address)).await?;
-        config.tls_server_name = Some(node.name_any());
+        let mut config = reachability::agent_config(data, node).await?;
         (config.connect_timeout, config.default_retry) = (Some(CONNECT_TIMEOUT), false);
         let request = serde_json::to_vec(targets)?;
         let limit = request.len() * 2 + SLACK_BYTES;

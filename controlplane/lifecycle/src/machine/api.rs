@@ -93,10 +93,14 @@ pub async fn client(data: &Path) -> anyhow::Result<Client> {
 
 /// The administrator's client of one API server.
 pub async fn client_via(data: &Path, server: SocketAddr) -> anyhow::Result<Client> {
+    kubeconfig::connect(admin_config(data, server).await?, None)
+}
+
+pub(super) async fn admin_config(data: &Path, server: SocketAddr) -> anyhow::Result<kube::Config> {
     let path = data.join(layout::ADMIN_KUBECONFIG);
     let text = std::fs::read_to_string(&path)
         .with_context(|| format!("cannot read {}", path.display()))?;
-    kubeconfig::client_via(&text, Some(server)).await
+    kubeconfig::config(&text, Some(server)).await
 }
 
 /// Waits until this machine's API server is ready, and returns the administrator's client of it.

@@ -2,8 +2,10 @@
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use k8s_openapi::api::core::v1::Node;
@@ -154,14 +156,17 @@ pub fn external_address(node: &Node) -> Option<IpAddr> {
     all.find(|it| *it != own && it.family() == own.family() && is_remote(*it))
 }
 
-/// The address at which this machine reaches a Node's agent.
-pub async fn agent(node: &Node) -> Option<SocketAddr> {
+/// The administrator's settings for a Node's agent, at the address that this machine reaches.
+pub async fn agent_config(data: &Path, node: &Node) -> anyhow::Result<kube::Config> {
+    let mut address = api::agent_of(node);
     if let Some(target) = Target::agent(node).filter(|it| it.addresses.len() > 1)
         && let Some((at, _)) = target.first_answer().await
     {
-        return Some(at);
+        address = Some(at);
     }
-    api::agent_of(node)
+    let mut config = api::admin_config(data, address.context("its Node has no address")?).await?;
+    config.tls_server_name = Some(node.name_any());
+    Ok(config)
 }
 
 /// Whether a Node is Ready and not suspected by the failure detector.

@@ -135,7 +135,7 @@ async fn isolated(
         let census = Census::take(access::client(vec![socket], None).any().await?).await?;
         let api = assembly.start_api(config).await?;
         let kubeconfig = api.pki().admin_kubeconfig()?;
-        let client = kubeconfig::client(&kubeconfig).await?;
+        let client = kubeconfig::client(&kubeconfig, None, None).await?;
         let verdict = tokio::select! {
             verdict = census.compare(&client) => verdict,
             () = stop.wait() => bail!("interrupted"),

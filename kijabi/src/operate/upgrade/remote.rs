@@ -7,8 +7,7 @@ use anyhow::{Context as _, bail};
 use http::{Method, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use k8s_openapi::api::core::v1::Node;
-use kijabi_lifecycle::kubeconfig;
-use kijabi_lifecycle::machine::{layout, reachability};
+use kijabi_lifecycle::machine::{api, reachability};
 use kijabi_lifecycle::program::{DIGEST_HEADER, PATH, State, Versions};
 use kube::ResourceExt as _;
 use serde::de::DeserializeOwned;
@@ -24,10 +23,7 @@ pub(super) struct Remote {
 
 impl Remote {
     pub(super) async fn new(data: &Path, node: &Node) -> anyhow::Result<Self> {
-        let address = reachability::agent(node).await.context("its Node has no address")?;
-        let kubeconfig = std::fs::read_to_string(data.join(layout::ADMIN_KUBECONFIG))?;
-        let mut config = kubeconfig::config(&kubeconfig, Some(address)).await?;
-        config.tls_server_name = Some(node.name_any());
+        let mut config = reachability::agent_config(data, node).await?;
         config.connect_timeout = Some(Duration::from_secs(5));
         Ok(Self { name: node.name_any(), config })
     }
@@ -64,10 +60,7 @@ impl Remote {
         patience: Duration,
     ) -> anyhow::Result<T> {
         let answer = async {
-            let (head, body) = kijabi_lifecycle::machine::api::plain_client(&self.config)?
-                .send(request)
-                .await?
-                .into_parts();
+            let (head, body) = api::plain_client(&self.config)?.send(request).await?.into_parts();
             let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
             anyhow::Ok((head.status, body.map_err(kube::Error::Service)?.to_bytes()))
         };
