@@ -40,7 +40,7 @@ pub fn main(commit: &'static str) -> ExitCode {
         {
             Some(parsed) => parsed.and_then(commands::run),
             None => {
-                let version = kijabi_apiserver::base::version::GIT_VERSION;
+                let version = kijabi_model::version::GIT_VERSION;
                 return kijabi_store::output::print(&format!("Kubernetes {version}"));
             }
         },

@@ -69,8 +69,6 @@ pub use containerd::teardown::teardown;
 pub use error::Error;
 use kijabi_network::dns;
 
-/// The version the Node reports as `kubeletVersion`.
-pub const KUBELET_VERSION: &str = kijabi_model::version::GIT_VERSION;
 /// What a node declares in its status, in the order that the API server requires.
 const DECLARED_FEATURES: [&str; 2] = [
     kijabi_model::well_known::RESIZES_POD_LEVEL,

@@ -11,6 +11,15 @@ pub const MINOR: u32 = match GIT_VERSION.as_bytes() {
     _ => panic!("GIT_VERSION is not of the form v1.MM.P"),
 };
 
+/// The processor's name as Go, OCI and Kubernetes spell it.
+pub fn architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}
+
 /// The minor version of Kubernetes whose kinds and fields a cluster serves. It stays below
 /// [`Level::CURRENT`] while an API server of the previous release may still use the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

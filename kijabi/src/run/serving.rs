@@ -193,7 +193,7 @@ impl Server {
             "{}# HELP kubernetes_build_info Always 1.\n# TYPE kubernetes_build_info gauge\n\
          kubernetes_build_info{{git_version={:?}}} 1\n",
             metrics::text(&families),
-            kijabi_agent::KUBELET_VERSION,
+            kijabi_model::version::GIT_VERSION,
         )
     }
 

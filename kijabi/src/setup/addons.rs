@@ -6,11 +6,11 @@ use std::path::Path;
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Service;
 use kijabi_addons::takeover;
-use kijabi_agent::components::{ADDON_IMAGE, AGENT_LABEL, DESCRIPTION, DNS, PROXY};
+use kijabi_agent::components::{AGENT_LABEL, DESCRIPTION, DNS, PROXY};
 use kijabi_common::terminal::say;
 use kijabi_lifecycle::machine::settings::Settings;
 use kijabi_lifecycle::machine::{disabled, layout};
-use kijabi_network::dns::STANDBY_PORT;
+use kijabi_network::dns::{POD_IMAGE, STANDBY_PORT};
 use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Value, json};
@@ -112,7 +112,7 @@ fn workload(name: &str, app: &str, priority_class: &str) -> Value {
             "template": {
                 "metadata": {"labels": labels, "annotations": {key: description}},
                 "spec": {
-                    "containers": [{"name": name, "image": ADDON_IMAGE}],
+                    "containers": [{"name": name, "image": POD_IMAGE}],
                     "nodeSelector": {AGENT_LABEL: "true"},
                     "priorityClassName": priority_class,
                 },

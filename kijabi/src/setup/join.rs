@@ -347,7 +347,7 @@ async fn examine(args: &flags::Join, data: &Path) -> anyhow::Result<Examined> {
     let all = from_flags::for_new_machine(&machine, data, settings, values)?;
     say(format_args!("[preflight] checking this machine"));
     let version = client.apiserver_version().await.context("cannot get the server's version")?;
-    let own = kijabi_agent::KUBELET_VERSION;
+    let own = kijabi_model::version::GIT_VERSION;
     let skew_error =
         skew::check(own, &version.git_version, args.control_plane).err().map(|it| it.to_string());
     let level = Level::of_server(&version.minor, version.emulation_minor.as_deref());

@@ -191,9 +191,10 @@ fn changed_run(
 #[cfg(test)]
 mod tests {
     use k8s_openapi::jiff::Timestamp;
+    use kijabi_network::dns::POD_IMAGE;
 
     use super::*;
-    use crate::pod_manager::addons::{ADDON_IMAGE, is_addon};
+    use crate::pod_manager::addons::is_addon;
 
     fn pod(namespace: &str, container: &str, image: &str) -> Pod {
         serde_json::from_value(json!({
@@ -209,10 +210,10 @@ mod tests {
 
     #[test]
     fn other_namespaces_and_images_are_ordinary_pods() {
-        assert!(is_addon(&pod(NAMESPACE, DNS, ADDON_IMAGE)));
-        assert!(!is_addon(&pod("default", DNS, ADDON_IMAGE)));
+        assert!(is_addon(&pod(NAMESPACE, DNS, POD_IMAGE)));
+        assert!(!is_addon(&pod("default", DNS, POD_IMAGE)));
         assert!(!is_addon(&pod(NAMESPACE, DNS, "coredns:1.13.1")));
-        assert!(!is_addon(&pod(NAMESPACE, "etcd", ADDON_IMAGE)));
+        assert!(!is_addon(&pod(NAMESPACE, "etcd", POD_IMAGE)));
     }
 
     #[test]
@@ -228,7 +229,7 @@ mod tests {
     #[test]
     fn a_new_address_is_reported_within_the_second_of_the_last_start() {
         let (node, dns) = (IpAddr::from([192, 0, 2, 1]), IpAddr::from([172, 16, 1, 0]));
-        let mut pod = pod(NAMESPACE, DNS, ADDON_IMAGE);
+        let mut pod = pod(NAMESPACE, DNS, POD_IMAGE);
         let run = Run { started_at: at(10), restarts: 0, is_ready: true };
         let shown = status(&pod, &run, node.into(), &at(10));
         pod.status.insert(shown).pod_ip = Some(dns.to_string());
@@ -244,7 +245,7 @@ mod tests {
 
     #[test]
     fn a_new_generation_is_reported_once_in_every_condition() {
-        let mut pod = pod(NAMESPACE, PROXY, ADDON_IMAGE);
+        let mut pod = pod(NAMESPACE, PROXY, POD_IMAGE);
         for generation in [Some(1), Some(2)] {
             pod.metadata.generation = generation;
             let run = changed_run(&pod, true, false, &at(10), &at(10)).unwrap();
@@ -259,7 +260,7 @@ mod tests {
 
     #[test]
     fn only_a_restart_or_a_change_of_readiness_is_reported() {
-        let mut pod = pod(NAMESPACE, PROXY, ADDON_IMAGE);
+        let mut pod = pod(NAMESPACE, PROXY, POD_IMAGE);
         let mut report = |is_ready, agent_started, now| {
             let run = changed_run(&pod, is_ready, false, &at(agent_started), &at(now))?;
             pod.status = Some(status(&pod, &run, "192.0.2.1".parse().unwrap(), &at(now)));

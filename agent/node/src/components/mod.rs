@@ -20,7 +20,7 @@ pub(crate) use self::addons::{Reporter, report, spread};
 pub use self::log::Logs;
 pub(crate) use self::log::log_path;
 pub(crate) use self::usage::add_usage;
-pub use crate::pod_manager::addons::{ADDON_IMAGE, DNS, PROXY};
+pub use crate::pod_manager::addons::{DNS, PROXY};
 use crate::pod_spec::app_containers;
 
 /// The label of Nodes whose agent has the add-ons: not of simulated nodes, nor of a kubelet's.

@@ -91,7 +91,7 @@ pub fn build(spec: &Spec) -> std::io::Result<Vec<u8>> {
     let ports: BTreeMap<&str, serde_json::Value> =
         spec.exposed_ports.iter().map(|port| (port.as_str(), json!({}))).collect();
     let config = serde_json::to_vec(&json!({
-        "architecture": architecture(),
+        "architecture": kijabi_model::version::architecture(),
         "os": "linux",
         "config": {
             "Entrypoint": spec.entrypoint,
@@ -177,15 +177,6 @@ pub(crate) fn write_private(file: &std::path::Path, bytes: &[u8]) -> std::io::Re
         return Ok(());
     }
     kijabi_files::replace(file, bytes, 0o600)
-}
-
-/// The processor's name as OCI and Kubernetes spell it.
-pub(crate) fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
 }
 
 #[cfg(test)]

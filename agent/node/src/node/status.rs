@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
+use kijabi_model::version::{GIT_VERSION, architecture};
 use serde_json::{Value, json};
 
 use super::machine::{Machine, Pressure};
@@ -83,9 +84,9 @@ pub fn labels(facts: &Facts) -> BTreeMap<String, String> {
     let mut labels = facts.labels.clone();
     for (key, value) in [
         ("kubernetes.io/hostname", facts.name.as_str()),
-        ("kubernetes.io/arch", crate::image::architecture()),
+        ("kubernetes.io/arch", architecture()),
         ("kubernetes.io/os", "linux"),
-        ("beta.kubernetes.io/arch", crate::image::architecture()),
+        ("beta.kubernetes.io/arch", architecture()),
         ("beta.kubernetes.io/os", "linux"),
     ] {
         labels.insert(key.to_owned(), value.to_owned());
@@ -117,12 +118,12 @@ pub fn status(
         declared_features: Some(crate::DECLARED_FEATURES.map(str::to_owned).into()),
         images: Some(image_list(images)),
         node_info: Some(NodeSystemInfo {
-            architecture: crate::image::architecture().to_owned(),
+            architecture: architecture().to_owned(),
             boot_id: facts.machine.boot_id.clone(),
             container_runtime_version: runtime_version(&facts.runtime),
             kernel_version: facts.machine.kernel.clone(),
             kube_proxy_version: String::new(),
-            kubelet_version: crate::KUBELET_VERSION.to_owned(),
+            kubelet_version: GIT_VERSION.to_owned(),
             machine_id: facts.machine.machine_id.clone(),
             operating_system: "linux".to_owned(),
             os_image: facts.machine.os_image.clone(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
+use kijabi_network::dns::POD_IMAGE;
 use kube::ResourceExt as _;
 use tokio::sync::watch;
 
@@ -12,8 +13,6 @@ use crate::pod_spec::app_containers;
 use crate::pod_state::is_mirror;
 
 pub(crate) const NAMESPACE: &str = "kube-system";
-/// The image name that marks a pod in `kube-system` as an add-on. It is never pulled.
-pub const ADDON_IMAGE: &str = kijabi_network::dns::POD_IMAGE;
 /// The name of the service proxy's container and log.
 pub const PROXY: &str = "kube-proxy";
 /// The name of the DNS server's container and log.
@@ -23,7 +22,7 @@ pub const DNS: &str = kijabi_network::dns::POD_CONTAINER;
 pub(crate) fn is_addon(pod: &Pod) -> bool {
     let [container] = app_containers(pod) else { return false };
     pod.metadata.namespace.as_deref() == Some(NAMESPACE)
-        && container.image.as_deref() == Some(ADDON_IMAGE)
+        && container.image.as_deref() == Some(POD_IMAGE)
         && [PROXY, DNS].contains(&container.name.as_str())
         && !is_mirror(pod)
 }

@@ -6,12 +6,12 @@ use std::fmt::Write as _;
 use http::{HeaderValue, Response, StatusCode, header};
 use kijabi_client::Key;
 use kijabi_common::metrics::{self, Component};
+use kijabi_model::version::GIT_VERSION;
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
 use super::resource_usage::{JSON, PROMETHEUS};
 use super::{Body, text};
-use crate::KUBELET_VERSION;
 use crate::limits::LEASE_SECONDS;
 use crate::pod::Shared;
 use crate::quantity::binary;
@@ -126,7 +126,7 @@ pub(super) async fn metrics(shared: &Shared) -> Response<Body> {
         &mut out,
         "kubernetes_build_info",
         "Kubernetes version",
-        &[(format!("git_version={KUBELET_VERSION:?}"), 1)],
+        &[(format!("git_version={GIT_VERSION:?}"), 1)],
     );
     if let Some(volumes) = &shared.volumes {
         volume_stats(&mut out, volumes).await;

@@ -14,4 +14,4 @@ pub(crate) mod streamed;
 pub(crate) mod system_fields;
 pub(crate) mod turn;
 pub(crate) mod user;
-pub mod version;
+pub(crate) mod version;

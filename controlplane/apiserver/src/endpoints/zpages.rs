@@ -7,12 +7,11 @@ use std::collections::BTreeMap;
 use http::{HeaderMap, StatusCode, header};
 use kijabi_common::clock;
 use kijabi_model::codec::yaml_write;
-use kijabi_model::version::Level;
+use kijabi_model::version::{GIT_VERSION, Level};
 use serde_json::{Value, json};
 
 use crate::base::exchange::{self, Response};
 use crate::base::status::ApiError;
-use crate::base::version::GIT_VERSION;
 
 const GROUP: &str = "config.k8s.io";
 const TYPES: [&str; 3] = ["application/json", "application/yaml", "text/plain"];

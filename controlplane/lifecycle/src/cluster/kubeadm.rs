@@ -187,7 +187,7 @@ fn configuration(cluster: &Cluster, server: String) -> ClusterConfiguration {
         api_version: "kubeadm.k8s.io/v1beta4".into(),
         kind: "ClusterConfiguration".into(),
         control_plane_endpoint: server,
-        kubernetes_version: kijabi_agent::KUBELET_VERSION.into(),
+        kubernetes_version: kijabi_model::version::GIT_VERSION.into(),
         networking: Networking {
             dns_domain: cluster.service_dns_domain.clone(),
             pod_subnet: cluster.pod_network_cidr.clone(),

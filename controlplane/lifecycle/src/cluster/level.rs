@@ -8,6 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use kijabi_common::release::{self, parse};
+use kijabi_model::version::GIT_VERSION;
 use serde::{Deserialize, Serialize};
 
 use super::access;
@@ -26,10 +27,7 @@ pub struct Versions {
 
 impl Versions {
     pub fn own() -> Self {
-        Self {
-            kijabi: release::OWN.to_owned(),
-            kubernetes: kijabi_agent::KUBELET_VERSION.to_owned(),
-        }
+        Self { kijabi: release::OWN.to_owned(), kubernetes: GIT_VERSION.to_owned() }
     }
 
     /// Patch releases change no format.

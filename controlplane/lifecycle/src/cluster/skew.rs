@@ -45,7 +45,7 @@ pub fn check(own: &str, server: &str, is_control_plane: bool) -> anyhow::Result<
 
 /// Checks each API server once, and warns of unsupported skew.
 pub async fn warn_of_skew(servers: Vec<SocketAddr>, ca_pem: String, is_control_plane: bool) {
-    let own = kijabi_agent::KUBELET_VERSION;
+    let own = kijabi_model::version::GIT_VERSION;
     let mut left = servers;
     while !left.is_empty() {
         let mut silent = Vec::new();

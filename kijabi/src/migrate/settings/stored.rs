@@ -34,8 +34,8 @@ pub(super) fn read(ledger: &mut Ledger, objects: &Import) -> Vec<Value> {
 }
 
 pub(super) fn carry(ledger: &mut Ledger, args: &mut Init, objects: &[Value]) {
-    let (own, server) =
-        (kijabi_agent::KUBELET_VERSION, args.from_kubeadm.as_deref().and_then(kubeadm::version));
+    let own = kijabi_model::version::GIT_VERSION;
+    let server = args.from_kubeadm.as_deref().and_then(kubeadm::version);
     let nodes = objects.iter().filter_map(|it| it["status"]["nodeInfo"]["kubeletVersion"].as_str());
     if let Some(newer) =
         nodes.chain(server.as_deref()).find(|it| release::parse(it) > release::parse(own))

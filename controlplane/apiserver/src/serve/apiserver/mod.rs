@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use kijabi_common::ip::{Family, OfFamily as _};
 use kijabi_common::tasks::{self, Shutdown};
+use kijabi_model::version::GIT_VERSION;
 use kijabi_pki::{Pki, PkiError, PkiOptions};
 use tokio::task::JoinHandle;
 
@@ -20,7 +21,6 @@ use crate::backend::registry::Registry;
 use crate::backend::storage::{Client, Encryption};
 use crate::base::limits::SEATS_MAX;
 use crate::base::loopback::Loopback;
-use crate::base::version::GIT_VERSION;
 use crate::config::{ClusterDefaults, Config, ServiceRanges};
 use crate::controllers::allocate::{Ranges, Repair, Services};
 use crate::controllers::bootstrap::Bootstrap;
