@@ -145,7 +145,7 @@ type Labels = BTreeMap<String, String>;
 fn seen(node: &Node) -> ([bool; 2], Option<Dual<IpAddr>>, [Option<&Labels>; 2]) {
     let maps = [node.metadata.labels.as_ref(), node.metadata.annotations.as_ref()];
     (
-        [plan::is_ready(node), crate::suspects::is_suspected(node)],
+        [crate::nodes::is_ready(node), crate::suspects::is_suspected(node)],
         on_nodes::addresses_of(node),
         maps,
     )

@@ -15,9 +15,9 @@ use kijabi_model::well_known::{CONTROL_PLANE, INGRESS_PORTS, RESERVED_PORTS, SER
 use kube::ResourceExt as _;
 
 use super::plan::{
-    EXCLUDED, View, WANTED_POOL, annotation, avoid_suspects, is_ours, is_ready, status_addresses,
-    wanted,
+    EXCLUDED, View, WANTED_POOL, annotation, avoid_suspects, is_ours, status_addresses, wanted,
 };
+use crate::nodes::is_ready;
 use crate::service::families_of;
 
 /// The condition of a Service whose addresses are those of nodes. Agents never announce these.

@@ -14,6 +14,7 @@ use kube::core::{Selector, SelectorExt as _};
 
 use super::on_nodes::{has_node_addresses, ports};
 use super::pool::{IpAddressPool, L2Advertisement};
+use crate::nodes::is_ready;
 use crate::service::families_of;
 use crate::suspects::is_suspected;
 
@@ -296,11 +297,6 @@ pub(super) fn avoid_suspects(nodes: &mut Vec<&Node>) {
     if !nodes.iter().all(|it| is_suspected(it)) {
         nodes.retain(|it| !is_suspected(it));
     }
-}
-
-pub(crate) fn is_ready(node: &Node) -> bool {
-    let conditions = node.status.as_ref().and_then(|it| it.conditions.as_ref());
-    conditions.into_iter().flatten().any(|it| it.type_ == "Ready" && it.status == "True")
 }
 
 #[cfg(test)]

@@ -5,14 +5,14 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use http::Method;
 use kijabi_common::terminal::say;
-use kijabi_lifecycle::cluster::access;
-use kijabi_lifecycle::cluster::level;
+use kijabi_lifecycle::cluster::{access, level};
+use kijabi_lifecycle::machine::reachability::is_master;
 use kijabi_lifecycle::program::{PREVIOUS_PATH, State};
 use kube::ResourceExt as _;
 
 use super::gate::Gate;
 use super::remote::Remote;
-use super::{check_skipped, list_nodes, plan, settled};
+use super::{check_skipped, list_nodes, settled};
 use crate::cli::upgrade::Upgrade;
 
 pub(super) async fn run(args: &Upgrade, data: &Path, gate: &Gate<'_>) -> anyhow::Result<()> {
@@ -30,7 +30,7 @@ pub(super) async fn run(args: &Upgrade, data: &Path, gate: &Gate<'_>) -> anyhow:
             }
             Ok((remote, state))
         };
-        let remedy = if plan::is_master(node) { "" } else { "; --skip leaves a worker out" };
+        let remedy = if is_master(node) { "" } else { "; --skip leaves a worker out" };
         let machine = asked
             .await
             .map_err(|why| anyhow::anyhow!("{name}: {why:#}; nothing was changed{remedy}"))?;

@@ -23,8 +23,8 @@ use kijabi_common::tasks::Shutdown;
 use kijabi_common::terminal::say;
 use kijabi_common::{clock, release};
 use kijabi_lifecycle::backup;
-use kijabi_lifecycle::machine::api;
 use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::machine::{api, reachability};
 use kijabi_lifecycle::program::previous::Previous;
 use kijabi_lifecycle::program::{
     self, CANARY_PATH, Canary, PATH, State, Switch, Task, Versions, watchdog,
@@ -126,7 +126,7 @@ async fn list_nodes(data: &Path) -> anyhow::Result<Vec<Node>> {
     };
     let mut nodes = api::until_done(list).await.context("cannot list the nodes")?.items;
     // The order is deterministic, so that concurrent commands never restart two machines.
-    nodes.sort_by_key(|node| (!plan::is_master(node), node.name_any()));
+    nodes.sort_by_key(|node| (!reachability::is_master(node), node.name_any()));
     Ok(nodes)
 }
 
@@ -174,7 +174,7 @@ impl<'a> Plan<'a> {
             self.steps.push(Step { node, remote, release });
             return Ok(());
         }
-        if plan::is_master(node) {
+        if reachability::is_master(node) {
             self.upgraded.push((remote, state));
         }
         tell("runs this program already")

@@ -7,11 +7,10 @@ use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::terminal::say;
 use kijabi_lifecycle::cluster::skew;
+use kijabi_lifecycle::machine::reachability::is_master;
 use kijabi_lifecycle::program::State;
 use kijabi_lifecycle::program::file::{self, Program};
 use kijabi_lifecycle::program::install::DPKG;
-use kijabi_model::well_known::CONTROL_PLANE;
-use kube::ResourceExt as _;
 
 /// A verified release file.
 pub(super) struct Release {
@@ -72,10 +71,6 @@ pub(super) fn choose<'a>(
         );
     }
     Ok(Some(best))
-}
-
-pub(super) fn is_master(node: &Node) -> bool {
-    node.labels().contains_key(CONTROL_PLANE)
 }
 
 /// Fails if Kubernetes `new` on `node` breaks the version skew policy towards `other`.

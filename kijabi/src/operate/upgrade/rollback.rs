@@ -8,15 +8,15 @@ use http::Method;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::terminal::say;
 use kijabi_lifecycle::cluster::access;
-use kijabi_lifecycle::machine::pid;
 use kijabi_lifecycle::machine::settings::Settings;
+use kijabi_lifecycle::machine::{pid, reachability};
 use kijabi_lifecycle::program::previous::{NONE_KEPT, Previous};
 use kijabi_lifecycle::program::{self, PREVIOUS_PATH, State};
 use kube::ResourceExt as _;
 
 use super::gate::check_quorum_without;
 use super::remote::Remote;
-use super::{check_skipped, list_nodes, plan, settled, wait};
+use super::{check_skipped, list_nodes, settled, wait};
 use crate::cli::upgrade::Upgrade;
 
 /// An API that takes longer counts as down.
@@ -64,13 +64,13 @@ async fn everywhere(
     check_skipped(args, &nodes)?;
     nodes.retain(|it| !args.skip.contains(&it.name_any()));
     // Nodes must not be newer than the API servers. This machine, which leads the rollback, is last.
-    nodes.sort_by_key(|it| (plan::is_master(it), it.name_any() == own));
+    nodes.sort_by_key(|it| (reachability::is_master(it), it.name_any() == own));
     let (mut machines, mut left) = (Vec::new(), Vec::new());
     for node in &nodes {
         let name = node.name_any();
         match examine(args, data, node).await {
             Ok((remote, state)) => {
-                machines.push(Machine { remote, state, is_master: plan::is_master(node) });
+                machines.push(Machine { remote, state, is_master: reachability::is_master(node) });
             }
             Err(error) => {
                 say(format_args!("[rollback] {name} is left out: {error:#}"));
