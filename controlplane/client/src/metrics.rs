@@ -1,14 +1,14 @@
 //! Metrics of work queues, caches and leader election.
 //!
 //! Those that kube-prometheus reads are in the controller manager's registry, and the others in
-//! Prometheus' default registry.
+//! Prometheus' default registry, which is the API server's.
 
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use kijabi_common::metrics::Component::Controllers;
+use kijabi_common::metrics::Component::{ApiServer, Controllers};
 use kijabi_common::metrics::exponential;
-use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts};
+use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 
 static ADDS: LazyLock<IntCounterVec> =
     LazyLock::new(|| Controllers.counter("workqueue_adds_total", "Keys queued.", &["name"]));
@@ -63,34 +63,22 @@ pub fn worked(name: &str, took: Duration) {
 }
 
 static RETRIES: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    let about = Opts::new("workqueue_retries_total", "Keys that failed and are tried again.");
-    let counter = IntCounterVec::new(about, &["name"]).expect("name and label are well-formed");
-    prometheus::register(Box::new(counter.clone())).expect("nobody else uses this name");
-    counter
+    ApiServer.counter("workqueue_retries_total", "Keys that failed and are tried again.", &["name"])
 });
 
 static OBJECTS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
-    let about = Opts::new("kijabi_client_cache_objects", "Objects that a component's cache holds.");
-    let gauge = IntGaugeVec::new(about, &["name"]).expect("name and label are well-formed");
-    prometheus::register(Box::new(gauge.clone())).expect("nobody else uses this name");
-    gauge
+    let about = "Objects that a component's cache holds.";
+    ApiServer.gauge("kijabi_client_cache_objects", about, &["name"])
 });
 
 static LEADER: LazyLock<IntGaugeVec> = LazyLock::new(|| {
-    let about = Opts::new("leader_election_master_status", "1 while this process holds the Lease.");
-    let gauge = IntGaugeVec::new(about, &["name"]).expect("name and label are well-formed");
-    prometheus::register(Box::new(gauge.clone())).expect("nobody else uses this name");
-    gauge
+    let about = "1 while this process holds the Lease.";
+    ApiServer.gauge("leader_election_master_status", about, &["name"])
 });
 
 static UNDECODABLE: LazyLock<IntCounterVec> = LazyLock::new(|| {
     let about = "Versions of objects that a watch skipped because they could not be decoded.";
-    prometheus::register_int_counter_vec!(
-        "kijabi_client_undecodable_objects_total",
-        about,
-        &["name"]
-    )
-    .expect("the name is well-formed and registered once")
+    ApiServer.counter("kijabi_client_undecodable_objects_total", about, &["name"])
 });
 
 pub(crate) fn undecodable(watch: &str) {

@@ -6,40 +6,41 @@ use std::time::Duration;
 
 use http::StatusCode;
 use kijabi_client::Key;
+use kijabi_common::metrics::register;
 use parking_lot::Mutex;
-use prometheus::core::Collector;
 use prometheus::{
     HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
+    default_registry,
 };
 
 static REQUESTS: LazyLock<IntCounterVec> = LazyLock::new(|| {
     let help = "Requests answered. The cause is empty unless the controller itself gave an error.";
     let labels = ["namespace", "ingress", "status", "cause"];
-    register(IntCounterVec::new(Opts::new("kijabi_ingress_requests_total", help), &labels))
+    register(
+        default_registry(),
+        IntCounterVec::new(Opts::new("kijabi_ingress_requests_total", help), &labels),
+    )
 });
 static DURATIONS: LazyLock<HistogramVec> = LazyLock::new(|| {
     let name = "kijabi_ingress_request_duration_seconds";
     let options = HistogramOpts::new(name, "Time from a request's head to its response's head.");
-    register(HistogramVec::new(options, &["namespace", "ingress"]))
+    register(default_registry(), HistogramVec::new(options, &["namespace", "ingress"]))
 });
 static PROBLEMS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     let options =
         Opts::new("kijabi_ingress_problems", "Current warnings of an Ingress, by reason.");
-    register(IntGaugeVec::new(options, &["namespace", "ingress", "reason"]))
+    register(default_registry(), IntGaugeVec::new(options, &["namespace", "ingress", "reason"]))
 });
 pub(crate) static CONNECTIONS: LazyLock<IntGauge> = LazyLock::new(|| {
-    register(IntGauge::new("kijabi_ingress_connections", "Open connections of clients."))
+    register(
+        default_registry(),
+        IntGauge::new("kijabi_ingress_connections", "Open connections of clients."),
+    )
 });
 pub(crate) static CONNECTIONS_REFUSED: LazyLock<IntCounter> = LazyLock::new(|| {
     let help = "Connections closed at once because the client had its share.";
-    register(IntCounter::new("kijabi_ingress_connections_refused_total", help))
+    register(default_registry(), IntCounter::new("kijabi_ingress_connections_refused_total", help))
 });
-
-fn register<M: Collector + Clone + 'static>(metric: prometheus::Result<M>) -> M {
-    let metric = metric.expect("name and labels are well-formed");
-    prometheus::register(Box::new(metric.clone())).expect("nobody else uses this name");
-    metric
-}
 
 /// Replaces the current problems with these, each an Ingress and a reason.
 pub(crate) fn set_problems<'a>(problems: impl Iterator<Item = (&'a Key, &'a str)>) {

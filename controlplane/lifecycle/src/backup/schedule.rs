@@ -18,6 +18,7 @@ use kijabi_client::election::{Election, Pace};
 use kijabi_client::events::{EventApi, EventType, Note, Recorder};
 use kijabi_client::time;
 use kijabi_common::clock;
+use kijabi_common::metrics::register;
 use kijabi_common::tasks::Shutdown;
 use kube::{Api, Client};
 use prometheus::{IntCounter, IntGauge};
@@ -43,17 +44,13 @@ const CLOCK_SKEW_SECONDS: i64 = 60;
 
 static FAILURES: LazyLock<IntCounter> = LazyLock::new(|| {
     let counter = IntCounter::new("kijabi_backup_failures_total", "Scheduled backups that failed.");
-    let counter = counter.expect("the name is well-formed");
-    prometheus::register(Box::new(counter.clone())).expect("nobody else uses this name");
-    counter
+    register(prometheus::default_registry(), counter)
 });
 
 static LAST: LazyLock<IntGauge> = LazyLock::new(|| {
     let about = "When the last scheduled backup of this machine was saved, since 1970.";
     let gauge = IntGauge::new("kijabi_backup_last_success_timestamp_seconds", about);
-    let gauge = gauge.expect("the name is well-formed");
-    prometheus::register(Box::new(gauge.clone())).expect("nobody else uses this name");
-    gauge
+    register(prometheus::default_registry(), gauge)
 });
 
 /// The schedule of a cluster that has no other.
