@@ -210,18 +210,16 @@ pub(crate) struct ApiFlags {
 }
 
 impl ApiFlags {
-    pub(crate) fn service_ranges(&self) -> anyhow::Result<kijabi_apiserver::ServiceRanges> {
-        let ranges = self.service_cluster_ip_range.parse();
-        ranges.map_err(|why: String| anyhow::anyhow!("--service-cluster-ip-range: {why}"))
-    }
-
-    /// The API server configuration from these flags, except for the service CIDRs.
+    /// The API server configuration from these flags.
     pub(crate) fn config(&self) -> anyhow::Result<kijabi_apiserver::Config> {
-        self.service_ranges()?;
+        let ranges = self.service_cluster_ip_range.parse();
+        let service_ranges =
+            ranges.map_err(|why: String| anyhow::anyhow!("--service-cluster-ip-range: {why}"))?;
         Ok(self.security.apply(kijabi_apiserver::Config {
             listen: (self.bind_address, self.secure_port).into(),
             advertise_address: self.advertise_address,
             anonymous_auth: self.anonymous_auth,
+            service_ranges,
             hostname: crate::process::component::host_name(),
             ..kijabi_apiserver::Config::default()
         }))

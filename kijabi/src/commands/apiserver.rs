@@ -21,7 +21,6 @@ pub(super) async fn run(args: cli::Apiserver, shutdown: Shutdown) -> anyhow::Res
 
 async fn serve(args: cli::Apiserver, assembly: &Assembly) -> anyhow::Result<()> {
     let mut config = args.config()?;
-    config.service_ranges = args.api.service_ranges()?;
     config.level = args.standalone.emulated_version;
     let (has_own_clients, controllers) =
         (config.tls.has_own_clients, args.standalone.test_controllers);

@@ -196,9 +196,7 @@ async fn control_plane(
             return Ok(());
         }
         // Not cancelled: an API server that has half started could not be stopped.
-        let mut config = apiserver_config(settings, plane, data)?;
-        config.service_ranges = settings.cluster.service_ranges()?;
-        let api = roles.start_api(config).await?;
+        let api = roles.start_api(apiserver_config(settings, plane, data)?).await?;
         tokio::select! {
             ended = ended => ended,
             ended = with_api(settings, data, persistent, api, roles) => ended,
@@ -480,6 +478,7 @@ fn apiserver_config(
         etcd_endpoints: vec![layout::store_socket(data)],
         pki_dir: data.join(layout::PKI_DIR),
         cluster_domain: settings.cluster.service_dns_domain.clone(),
+        service_ranges: settings.cluster.service_ranges()?,
         extra_names: settings.api_names(),
         hostname: settings.node_name.clone(),
         ..given

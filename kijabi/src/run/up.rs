@@ -51,10 +51,7 @@ pub(crate) async fn up(args: cli::Up, shutdown: Shutdown) -> anyhow::Result<()> 
         let member = roles.start_store(store, Options::default()).await?;
         claim = Some(pid::claim(&data)?);
         super::chores::tend_process(&data, roles.stopping());
-        let mut config = apiserver_config(&args, &data)?;
-        config.service_ranges = args.api.service_ranges()?;
-        config.level = args.emulated_version;
-        let api = roles.start_api(config).await?;
+        let api = roles.start_api(apiserver_config(&args, &data)?).await?;
         tracing::info!(port = api.local_addr().port(), "the API server serves");
         write_private(&data.join(ADMIN_KUBECONFIG), api.pki().admin_kubeconfig()?.as_bytes())?;
         start_clients(&args, &data, &node_name, api, roles).await?;
@@ -101,6 +98,7 @@ fn apiserver_config(args: &cli::Up, data: &Path) -> anyhow::Result<kijabi_apiser
         pki_dir: data.join(PKI_DIR),
         // This machine is the node.
         allow_loopback_nodes: true,
+        level: args.emulated_version,
         ..args.api.config()?
     };
     config.history.directory.get_or_insert_with(|| data.join(HISTORY_DIR));
