@@ -41,12 +41,6 @@ pub(crate) struct Refused {
 #[derive(Clone)]
 pub(crate) struct Loopback(Arc<dyn ResourceHandler>);
 
-impl std::fmt::Debug for Loopback {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Loopback")
-    }
-}
-
 impl Loopback {
     /// A client of `handler`.
     pub(crate) fn new(handler: Arc<dyn ResourceHandler>) -> Self {

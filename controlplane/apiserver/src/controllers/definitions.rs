@@ -48,12 +48,6 @@ pub(crate) struct Definitions {
     finalizing: Arc<Mutex<BTreeSet<String>>>,
 }
 
-impl std::fmt::Debug for Definitions {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Definitions").finish_non_exhaustive()
-    }
-}
-
 impl Definitions {
     /// The definitions of a registry. `client` writes their status.
     pub(crate) fn new(registry: Arc<Registry>, client: Loopback) -> Self {

@@ -25,14 +25,8 @@ pub(crate) struct Check {
     pub(crate) run: Box<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync>,
 }
 
-impl std::fmt::Debug for Check {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Check").field("name", &self.name).finish_non_exhaustive()
-    }
-}
-
 /// All checks, in the order they are shown.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Health {
     checks: Vec<Check>,
     /// By check and endpoint.

@@ -26,7 +26,6 @@ const OPTIONS: [&str; 8] = [
 ];
 
 /// Fetches logs.
-#[derive(Debug)]
 pub(crate) struct Logs {
     nodes: Nodes,
     shutdown: Shutdown,

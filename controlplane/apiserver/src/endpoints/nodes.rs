@@ -61,12 +61,6 @@ pub(crate) struct Nodes {
     allow_loopback: bool,
 }
 
-impl std::fmt::Debug for Nodes {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Nodes").finish_non_exhaustive()
-    }
-}
-
 impl Nodes {
     /// A client of the kubelets of the Nodes in `objects`.
     pub(crate) fn new(

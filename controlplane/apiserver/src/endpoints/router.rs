@@ -53,12 +53,6 @@ pub(crate) struct Router {
     pub(crate) metrics: Arc<Metrics>,
 }
 
-impl std::fmt::Debug for Router {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Router").finish_non_exhaustive()
-    }
-}
-
 impl Router {
     /// Answers an admitted request. Rare routes are boxed, or every request would copy their state.
     pub(crate) async fn route(&self, request: ApiRequest) -> Response {

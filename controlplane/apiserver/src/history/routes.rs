@@ -46,7 +46,7 @@ pub(super) const TRASH_PATH: &str = "/history/trash";
 pub(super) const GROUP: &str = "history.kijabi.io";
 
 /// Serves `/history`.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct HistoryRoutes {
     pub(crate) registry: Arc<Registry>,
     pub(crate) reader: Option<Arc<HistoryReader>>,

@@ -26,12 +26,6 @@ pub(crate) struct Repair {
     orphans: BTreeMap<String, Revision>,
 }
 
-impl std::fmt::Debug for Repair {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Repair").field("orphans", &self.orphans).finish_non_exhaustive()
-    }
-}
-
 impl Repair {
     /// Repairs the pools of `services` against the Services in `objects`.
     pub(crate) fn new(services: Services, objects: Arc<dyn Objects>) -> Self {

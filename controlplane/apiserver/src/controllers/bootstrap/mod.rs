@@ -41,7 +41,7 @@ const PERIOD: Duration = Duration::from_secs(10);
 const LEAVE_MAX: Duration = Duration::from_secs(5);
 
 /// The bootstrap controller.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Bootstrap {
     /// The client that writes the objects.
     pub(crate) client: Loopback,

@@ -40,7 +40,6 @@ const TUNNEL: &str = "SPDY/3.1+";
 const STREAM_PROTOCOL: &str = "x-stream-protocol-version";
 
 /// Connects clients with pods.
-#[derive(Debug)]
 pub(crate) struct Connections {
     registry: Arc<Registry>,
     nodes: Nodes,

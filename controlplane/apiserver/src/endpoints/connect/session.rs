@@ -36,7 +36,6 @@ const STATUS_BYTES_MAX: usize = 64 * 1024;
 const PINGS_MAX: usize = 4;
 
 /// A command that is to be run, or a container that is to be attached to.
-#[derive(Debug)]
 pub(super) struct Session {
     pub(super) nodes: Nodes,
     pub(super) agent: Agent,

@@ -71,10 +71,9 @@ use crate::security::authn::Bearers;
 use crate::security::authz::Authorizer;
 
 /// Serves the resources of a registry.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Handlers(Arc<Inner>);
 
-#[derive(Debug)]
 struct Inner {
     registry: Arc<Registry>,
     admission: Chain,

@@ -42,18 +42,12 @@ pub(crate) struct SummaryOf(pub(crate) Box<dyn Fn(&str) -> Option<Vec<u8>> + Sen
 pub(crate) type LocalNodes = Arc<OnceLock<SummaryOf>>;
 
 /// The resource metrics of nodes and pods.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Usage {
     registry: Arc<Registry>,
     nodes: Nodes,
     local: LocalNodes,
     last: Arc<tokio::sync::Mutex<Option<Round>>>,
-}
-
-impl std::fmt::Debug for SummaryOf {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("SummaryOf")
-    }
 }
 
 impl Usage {

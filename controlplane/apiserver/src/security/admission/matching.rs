@@ -97,12 +97,6 @@ impl Rule {
     }
 }
 
-impl std::fmt::Debug for Question<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Question").field("attributes", &self.attributes).finish_non_exhaustive()
-    }
-}
-
 impl<'a> Question<'a> {
     /// Starts matching a request.
     pub(crate) fn new(attributes: &'a Attributes<'a>, objects: &'a dyn Objects) -> Self {

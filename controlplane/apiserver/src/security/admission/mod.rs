@@ -274,12 +274,6 @@ pub(crate) struct Chain {
     pub(crate) needs_whole_objects: bool,
 }
 
-impl std::fmt::Debug for Chain {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_list().entries(self.plugins.iter().map(|plugin| plugin.name())).finish()
-    }
-}
-
 impl Chain {
     /// Sets the cluster's Service IP families.
     pub(crate) fn with_families(self, families: Dual<Family>) -> Self {

@@ -35,12 +35,6 @@ pub(crate) struct Reservation {
     on_abort: Vec<BoxFuture<'static, ()>>,
 }
 
-impl std::fmt::Debug for Reservation {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Reservation").finish_non_exhaustive()
-    }
-}
-
 impl Reservation {
     /// A reservation of nothing.
     pub(crate) fn none() -> Self {

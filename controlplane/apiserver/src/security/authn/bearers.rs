@@ -18,12 +18,6 @@ pub(crate) struct Bearers {
     pub(super) issuers: Vec<oidc::Authenticator>,
 }
 
-impl std::fmt::Debug for Bearers {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Bearers").field("issuers", &self.issuers.len()).finish_non_exhaustive()
-    }
-}
-
 impl Bearers {
     /// The service account token issuer.
     pub(crate) fn own(&self) -> &Tokens {

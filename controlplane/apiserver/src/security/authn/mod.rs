@@ -37,7 +37,7 @@ const OPEN_PATHS: [&str; 4] = ["/healthz", "/livez", "/readyz", "/version"];
 const CLUSTER_INFO_PATH: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
 
 /// Authenticates requests.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Authenticator {
     bearers: Arc<Bearers>,
     proxies: RequestHeaders,

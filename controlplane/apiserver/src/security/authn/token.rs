@@ -76,12 +76,6 @@ pub(crate) struct Tokens {
     verified: Mutex<HashMap<[u8; 32], Arc<Value>>>,
 }
 
-impl std::fmt::Debug for Tokens {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Tokens").field("issuers", &self.issuers).finish_non_exhaustive()
-    }
-}
-
 impl Tokens {
     /// Tokens of `issuers`, signed with `keys`.
     pub(crate) fn new(keys: Arc<TokenKeys>, issuers: Issuers, objects: Arc<dyn Objects>) -> Self {

@@ -56,7 +56,6 @@ use crate::serve::tls::ServerTls;
 const FILL_POLL: Duration = Duration::from_millis(200);
 
 /// A running API server.
-#[derive(Debug)]
 pub struct ApiServer {
     local_addr: SocketAddr,
     pki: Arc<Pki>,

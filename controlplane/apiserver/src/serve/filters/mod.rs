@@ -38,7 +38,6 @@ use crate::serve::flowcontrol::{Admitted, FlowControl};
 pub(crate) use inflight::InFlight;
 
 /// The filter chain and the router behind it.
-#[derive(Debug)]
 pub(crate) struct Filters {
     /// Authenticates requests.
     pub(crate) authenticator: Authenticator,
