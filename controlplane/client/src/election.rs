@@ -118,15 +118,6 @@ impl Observation {
     }
 }
 
-impl std::fmt::Debug for Election {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Election")
-            .field("lease", &self.name)
-            .field("identity", &self.identity)
-            .finish_non_exhaustive()
-    }
-}
-
 impl Election {
     /// Runs `lead` during each term of leadership, until `shutdown`. `lead` must return when its
     /// own shutdown signal reports the loss of the Lease; it is dropped at the latest when another

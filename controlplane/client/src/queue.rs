@@ -4,7 +4,6 @@
 //! A key added while it is being processed is requeued when that work is done.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fmt;
 use std::time::Duration;
 
 use kijabi_common::backoff::Backoff;
@@ -40,14 +39,6 @@ impl<K> Drop for State<K> {
 pub struct WorkQueue<K> {
     state: Mutex<State<K>>,
     changed: Notify,
-}
-
-impl<K> fmt::Debug for WorkQueue<K> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("WorkQueue")
-            .field("ready", &self.state.lock().ready.len())
-            .finish_non_exhaustive()
-    }
 }
 
 impl<K: Ord + Clone> Default for WorkQueue<K> {

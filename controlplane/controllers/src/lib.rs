@@ -139,15 +139,6 @@ impl Options {
     }
 }
 
-impl std::fmt::Debug for Options {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Options")
-            .field("cluster_cidr", &self.cluster_cidr)
-            .field("identity", &self.identity)
-            .finish_non_exhaustive()
-    }
-}
-
 /// Why the controllers could not run.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

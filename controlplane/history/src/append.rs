@@ -45,12 +45,6 @@ pub struct Batch<'a> {
     erased: Vec<ObjectId>,
 }
 
-impl std::fmt::Debug for Batch<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Batch").field(self.history).finish()
-    }
-}
-
 impl History {
     /// Begins a write.
     pub fn batch(&self) -> Batch<'_> {

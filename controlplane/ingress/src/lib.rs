@@ -104,15 +104,6 @@ pub struct Options {
     pub domain: Option<String>,
 }
 
-impl std::fmt::Debug for Options {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Options")
-            .field("address", &self.address)
-            .field("ports", &self.ports)
-            .finish_non_exhaustive()
-    }
-}
-
 /// Why the controller could not run.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

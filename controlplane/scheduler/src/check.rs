@@ -24,12 +24,6 @@ pub struct Check<'a> {
     promised: BTreeMap<Slot, Vec<Arc<PodInfo>>>,
 }
 
-impl std::fmt::Debug for Check<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Check").field("pod", &self.pod.key).finish_non_exhaustive()
-    }
-}
-
 impl<'a> Check<'a> {
     /// Prepares the filters that apply to `pod`.
     pub fn prepare(pod: &'a PodInfo, cluster: &mut Cluster) -> Self {

@@ -57,12 +57,6 @@ pub struct Cluster {
     pub(crate) next_start: usize,
 }
 
-impl std::fmt::Debug for Cluster {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Cluster").field("nodes", &self.by_name.len()).finish_non_exhaustive()
-    }
-}
-
 impl Cluster {
     /// Adds or updates a node. Returns whether the change can affect scheduling.
     pub fn upsert_node(&mut self, node: &ApiNode) -> bool {

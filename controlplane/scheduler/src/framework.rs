@@ -179,7 +179,7 @@ impl Refusal {
 }
 
 /// The input of plugins.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub(crate) struct View<'a> {
     /// The pod to place.
     pub(crate) pod: &'a PodInfo,

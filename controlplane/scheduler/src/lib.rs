@@ -62,12 +62,6 @@ pub struct Options {
     pub pace: Pace,
 }
 
-impl std::fmt::Debug for Options {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Options").field("identity", &self.identity).finish_non_exhaustive()
-    }
-}
-
 /// Why the scheduler could not run.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

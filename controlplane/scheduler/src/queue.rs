@@ -139,16 +139,6 @@ pub(crate) struct Queue {
     last_happened: [u64; EVENTS.len()],
 }
 
-impl std::fmt::Debug for Queue {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Queue")
-            .field("active", &self.active.len())
-            .field("backoff", &self.backoff.len())
-            .field("waiting", &self.lengths().2)
-            .finish_non_exhaustive()
-    }
-}
-
 impl Queue {
     /// Adds or updates a pending pod. `changed` says whether the update can affect scheduling.
     pub(crate) fn upsert(&mut self, pod: Arc<PodInfo>, changed: bool) {

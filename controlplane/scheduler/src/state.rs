@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::queue::Queue;
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) state: Mutex<State>,
@@ -17,7 +17,7 @@ pub(crate) struct Shared {
 }
 
 /// The cache and the queue, which are updated under one lock.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct State {
     pub(crate) cluster: Cluster,
     pub(crate) queue: Queue,
