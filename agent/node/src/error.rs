@@ -3,17 +3,11 @@
 
 use std::path::PathBuf;
 
+use kijabi_network::Error as HostError;
+
 /// An error of the agent as a whole.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A program the agent needs is not installed.
-    #[error("{program} is not installed: {hint}")]
-    Missing {
-        /// The program.
-        program: &'static str,
-        /// How to get it.
-        hint: &'static str,
-    },
     /// containerd did not come up.
     #[error("containerd does not answer on {socket}: {reason}; its log is {log}")]
     Containerd {
@@ -24,28 +18,10 @@ pub enum Error {
         /// Its log file.
         log: PathBuf,
     },
-    /// A file or directory could not be used.
-    #[error("{path}: {source}")]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// A command the agent ran failed.
-    #[error("{command}: {reason}")]
-    Command {
-        /// The command.
-        command: String,
-        /// Its exit status and output.
-        reason: String,
-    },
-    /// A setting is invalid.
-    #[error("{0}")]
-    Config(String),
-    /// A part of the network could not be set up.
+    /// A program is missing, a file or a command has failed, or a setting is invalid. The network
+    /// fails in the same ways, so it defines them.
     #[error(transparent)]
-    Network(#[from] kijabi_network::Error),
+    Host(#[from] HostError),
     /// A runtime call failed.
     #[error(transparent)]
     Runtime(#[from] crate::runtime::RuntimeError),
@@ -61,14 +37,14 @@ impl Error {
     /// Adds the path to an I/O error.
     pub(crate) fn file(path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.into();
-        move |source| Self::File { path, source }
+        move |source| HostError::File { path, source }.into()
     }
 
     pub(crate) fn config(message: String) -> Self {
-        Self::Config(message)
+        HostError::Config(message).into()
     }
 
     pub(crate) fn missing(program: &'static str, hint: &'static str) -> Self {
-        Self::Missing { program, hint }
+        HostError::Missing { program, hint }.into()
     }
 }

@@ -58,7 +58,7 @@ pub async fn import(
     crate::runtime::durable::sync_soon(socket);
     let failed = |command: &str, said: &[u8]| {
         let reason = String::from_utf8_lossy(said).trim().to_owned();
-        Error::Command { command: command.to_owned(), reason }
+        Error::Host(kijabi_network::Error::Command { command: command.to_owned(), reason })
     };
     match (fed, unpacked) {
         // If the program stops reading, its own error explains why.
