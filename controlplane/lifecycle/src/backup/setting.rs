@@ -167,8 +167,10 @@ pub fn longest(first: Option<Schedule>, second: Option<Schedule>) -> Option<Sche
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use kijabi_bucket::Variables;
+
+    use super::*;
+    use crate::machine::layout;
 
     /// From `FOLDER EVERY KEEP`, or `-` for none.
     fn schedule(text: &str) -> Option<Schedule> {
@@ -204,5 +206,49 @@ mod tests {
             let agreed = shown(schedule(agreed).as_ref());
             assert_eq!(merged(schedule(cluster), schedule(own), Some(&agreed)), schedule(wanted));
         }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_schedule_that_0_4_0_has_stored_is_merged_and_its_key_deleted() {
+        let directory = tempfile::tempdir().unwrap();
+        let data = &layout::folder(directory.path()).unwrap();
+        std::fs::create_dir_all(data.join(layout::PKI_DIR)).unwrap();
+        std::fs::write(data.join(layout::PKI_DIR).join("sa.key"), "secret").unwrap();
+        let machine = "version: 1\nnode-name: m1\nnode-ip: 127.0.0.1\nkubelet-port: 10250\n\
+                       cluster: {pod-network-cidr: 172.16.0.0/16, service-cidr: 10.96.0.0/16, \
+                       service-dns-domain: cluster.local}\n\
+                       control-plane: {bind-port: 6443, store-client-port: 2379, store-peer-port: 2380}\n";
+        std::fs::write(Settings::path(data), machine).unwrap();
+        let member = kijabi_server::Member::start(kijabi_server::Config {
+            data_dir: data.join(layout::STORE_DIR),
+            listen_client_urls: vec![layout::store_socket(data)],
+            listen_peer_urls: Vec::new(),
+            ..kijabi_server::Config::default()
+        });
+        let member = member.await.unwrap();
+        let mut slot = Slot::open(data).await.unwrap();
+        let mut rollout = slot.read().await.unwrap().unwrap_or_default();
+        slot.write(&mut rollout).await.unwrap();
+        let mut applied = Applied::default();
+        applied.started_with.get_or_insert_default();
+
+        let folder = data.join("nas").display().to_string();
+        let wanted = schedule(&format!("{folder} 1h 9"));
+        // The second is the copy that 0.5.0 kept, which must not undo a later change.
+        for (origin, keep) in [("m2", 9), ("settings", 50)] {
+            let stored = json!({
+                "cluster_id": slot.cluster_id, "origin": origin,
+                "schedule": {"folder": folder, "every": "1h", "keep": keep},
+            });
+            let sealed = slot.key.seal(stored.to_string().as_bytes());
+            slot.store.put(b"/kijabi/schedule", sealed, 0).await.unwrap();
+            reconcile(data, &mut slot, &mut rollout, &mut applied).await.unwrap();
+
+            let settings = slot.read().await.unwrap().unwrap().settings;
+            assert_eq!(of(&settings.values).unwrap(), wanted, "from {origin}");
+            assert_eq!(Settings::of_machine(data).unwrap().1.plane().unwrap().backup, wanted);
+            assert_eq!(slot.store.get("/kijabi/schedule").await.unwrap(), None);
+        }
+        member.shutdown().await;
     }
 }
