@@ -6,7 +6,6 @@
 mod attachments;
 pub mod balancers;
 pub mod bridge;
-pub mod cidr;
 pub mod command;
 pub mod dns;
 mod error;

@@ -159,11 +159,6 @@ impl Pki {
         })
     }
 
-    /// The directory.
-    pub fn dir(&self) -> &Path {
-        &self.dir
-    }
-
     /// The certificate authority's certificate in PEM.
     pub fn ca_pem(&self) -> &str {
         self.authority.cert_pem()

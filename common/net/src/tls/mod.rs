@@ -12,9 +12,9 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ClientCertVerifierBuilder, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::server::{ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
+use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 
 pub use self::trust::Trust;
 use crate::x509::{Authorities, Unusable};
@@ -156,16 +156,6 @@ pub fn optional_clients(ca_pem: &[u8]) -> Result<Arc<dyn ClientCertVerifier>, Er
     Ok(Arc::new(verify::ClientVerifier(authorities)))
 }
 
-/// Begins rustls' own verifier of client certificates. Unlike [`optional_clients`] it refuses some
-/// that Go accepts.
-pub fn client_verifier(ca_pem: &[u8]) -> Result<ClientCertVerifierBuilder, Error> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(ca_pem)? {
-        roots.add(certificate).map_err(Error::of)?;
-    }
-    Ok(WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(provider())))
-}
-
 /// The configuration of a server; without `clients` it asks for no client certificate.
 pub fn server(
     certificates: Arc<dyn ResolvesServerCert>,
@@ -229,12 +219,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_needs_a_certificate_that_the_server_trusts() {
+    async fn a_client_shows_no_certificate_or_one_that_the_server_trusts() {
         let (own, foreign) = (pair("a.test"), pair("a.test"));
         let identity = |(cert, key): &(Vec<u8>, Vec<u8>)| Identity::from_pem(cert, key).unwrap();
-        let clients = client_verifier(&own.0).unwrap().build().unwrap();
+        let clients = optional_clients(&own.0).unwrap();
         let server = server(identity(&own).resolver(), Some(clients), HTTP2);
-        for (shown, wanted) in [(Some(&own), true), (Some(&foreign), false), (None, false)] {
+        for (shown, wanted) in [(Some(&own), true), (Some(&foreign), false), (None, true)] {
             let client = client(Trust::Anyone, shown.map(identity), HTTP2).unwrap();
             assert_eq!(connects(client, "a.test", &server).await, wanted);
         }

@@ -9,7 +9,7 @@ use std::fmt;
 use std::mem::take;
 use std::sync::Arc;
 
-use futures::{Stream, StreamExt as _, TryStreamExt as _, pin_mut};
+use futures::{Stream, StreamExt as _, pin_mut};
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::panics;
 use kijabi_common::tasks::{self, Shutdown};
@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use self::objects::{Object, Objects};
 use crate::WorkQueue;
 use crate::metrics::Held;
-use crate::watch::{Collection, Decoded, decoded, events_with, map, retrying};
+use crate::watch::{Collection, Decoded, decoded, events_with};
 
 /// Namespace and name of an object; the namespace is empty for cluster-scoped kinds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -343,17 +343,8 @@ pub fn spawn_watch_of<K: Resource + Clone + DeserializeOwned + Send + Sync + 'st
     tasks::spawn_until(name, shutdown, fill(name, decoded(name, client, collection, decode), cache))
 }
 
-/// Feeds a watcher's events into `cache`. A relist is applied only once it is complete.
-pub async fn follow<K, S>(name: &'static str, events: S, cache: Arc<Cache<K>>)
-where
-    K: Resource + Clone + Send + Sync + 'static,
-    S: Stream<Item = Result<Event<K>, watcher::Error>>,
-{
-    let events = events.map_ok(|event| map(event, |object| Ok(shared(compact(object)))));
-    fill(name, retrying(name, events), cache).await;
-}
-
-/// If an object cannot be decoded, its last good version stays in the cache.
+/// A relist is applied only once it is complete. If an object cannot be decoded, its last good
+/// version stays in the cache.
 async fn fill<K: Resource + Send + Sync + 'static>(
     name: &'static str,
     events: impl Stream<Item = Event<Decoded<Arc<K>>>>,

@@ -1,12 +1,11 @@
 //! The event recorder, which never blocks or fails its caller.
 //!
-//! Events are best effort: when the queue is full they are dropped, which only a counter shows.
+//! Events are best effort: when the queue is full they are dropped.
 
 mod correlate;
 
 use std::borrow::Cow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
@@ -117,7 +116,6 @@ impl Sink for Client {
 #[derive(Clone, Debug)]
 pub struct Recorder {
     notes: mpsc::Sender<Queued>,
-    dropped: Arc<AtomicU64>,
 }
 
 impl Recorder {
@@ -152,7 +150,7 @@ impl Recorder {
         let (notes, queue) = mpsc::channel(queue_max);
         let sender = Arc::new(Sender { target, component: component.to_owned() });
         tasks::spawn_until("events", shutdown, send_all(sender, queue));
-        Self { notes, dropped: Arc::default() }
+        Self { notes }
     }
 
     /// Records an event about `object`.
@@ -179,14 +177,7 @@ impl Recorder {
     }
 
     fn queue(&self, entry: Entry) {
-        if self.notes.try_send(Box::new((entry, now()))).is_err() {
-            self.dropped.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-
-    /// The number of events dropped because the queue was full.
-    pub fn dropped(&self) -> u64 {
-        self.dropped.load(Ordering::Relaxed)
+        _ = self.notes.try_send(Box::new((entry, now())));
     }
 }
 

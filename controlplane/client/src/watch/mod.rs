@@ -141,7 +141,7 @@ fn is_expired(error: &Error) -> bool {
 }
 
 /// Waits after each error, and logs once for each outage.
-pub(crate) fn retrying<T>(
+fn retrying<T>(
     name: &'static str,
     events: impl Stream<Item = Result<Event<T>, Error>>,
 ) -> impl Stream<Item = Event<T>> {
@@ -170,7 +170,7 @@ pub(crate) fn retrying<T>(
     })
 }
 
-pub(crate) fn map<A, B>(event: Event<A>, with: impl FnOnce(A) -> B) -> Event<B> {
+fn map<A, B>(event: Event<A>, with: impl FnOnce(A) -> B) -> Event<B> {
     match event {
         Event::Init => Event::Init,
         Event::InitApply(object) => Event::InitApply(with(object)),

@@ -94,25 +94,6 @@ pub fn enveloped(api_version: &str, kind: &str, message: &[u8]) -> Vec<u8> {
     out
 }
 
-/// A list in its envelope. `metadata` is a `ListMeta`; the items are messages already.
-pub fn list<'a>(
-    api_version: &str,
-    kind: &str,
-    metadata: &Value,
-    items: impl Iterator<Item = &'a [u8]> + Clone,
-) -> Vec<u8> {
-    let target = schema::type_named("io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta");
-    let metadata = encode::message(metadata, target.expect("the table has it"));
-    let sizes = items.clone().map(|item| wire::bytes_len(item.len()));
-    let size = wire::bytes_len(metadata.len()) + sizes.sum::<usize>();
-    let mut out = Vec::with_capacity(size + ENVELOPE_BYTES);
-    open_envelope(&mut out, api_version, kind, size);
-    wire::put_bytes(&mut out, 1, &metadata);
-    items.for_each(|item| wire::put_bytes(&mut out, 2, item));
-    close_envelope(&mut out);
-    out
-}
-
 /// Enough capacity for an envelope, unless the kind has a very long name.
 const ENVELOPE_BYTES: usize = 128;
 
@@ -259,20 +240,7 @@ mod tests {
         assert!(frame.ends_with(b"k8s\0x"));
     }
 
-    #[test]
-    fn a_list_of_messages_is_the_message_of_the_list() {
-        let target = schema::type_of_kind("", "v1", "ConfigMap").unwrap();
-        let items = ["a", "b"].map(|name| json!({"metadata": {"name": name}, "data": {"k": name}}));
-        let metadata = json!({"resourceVersion": "7", "remainingItemCount": 3});
-        let whole = json!({
-            "kind": "ConfigMapList", "apiVersion": "v1", "metadata": metadata, "items": items,
-        });
-        let messages = items.each_ref().map(|object| item(object, target));
-        let joined = list("v1", "ConfigMapList", &metadata, messages.iter().map(Vec::as_slice));
-        assert_eq!(Some(joined), encode_named(&whole));
-    }
-
-    /// [`list`] relies on it.
+    /// The API server's encoder of lists relies on it.
     #[test]
     fn all_lists_have_their_parts_in_the_same_places() {
         let lists = schema::types().iter().filter(|one| one.kind && one.short.ends_with("List"));

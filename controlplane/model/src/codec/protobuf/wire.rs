@@ -161,9 +161,3 @@ pub(super) fn put_length(out: &mut Vec<u8>, number: u32, length: usize) {
     put_varint(out, u64::from(number) << 3 | 2);
     put_varint(out, length as u64);
 }
-
-/// The size that [`put_bytes`] writes for `length` bytes, if the field number is below 16.
-pub(super) fn bytes_len(length: usize) -> usize {
-    let bits = (length | 1).bit_width();
-    1 + bits.div_ceil(7) as usize + length
-}
