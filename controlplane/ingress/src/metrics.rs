@@ -6,36 +6,31 @@ use std::time::Duration;
 
 use http::StatusCode;
 use kijabi_client::Key;
+use kijabi_common::metrics::Component::ApiServer;
 use kijabi_common::metrics::register;
 use parking_lot::Mutex;
 use prometheus::{
-    HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
+    DEFAULT_BUCKETS, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
     default_registry,
 };
 
 static REQUESTS: LazyLock<IntCounterVec> = LazyLock::new(|| {
     let help = "Requests answered. The cause is empty unless the controller itself gave an error.";
     let labels = ["namespace", "ingress", "status", "cause"];
-    register(
-        default_registry(),
-        IntCounterVec::new(Opts::new("kijabi_ingress_requests_total", help), &labels),
-    )
+    ApiServer.counter("kijabi_ingress_requests_total", help, &labels)
 });
 static DURATIONS: LazyLock<HistogramVec> = LazyLock::new(|| {
     let name = "kijabi_ingress_request_duration_seconds";
-    let options = HistogramOpts::new(name, "Time from a request's head to its response's head.");
-    register(default_registry(), HistogramVec::new(options, &["namespace", "ingress"]))
+    let help = "Time from a request's head to its response's head.";
+    ApiServer.histogram(name, help, &["namespace", "ingress"], DEFAULT_BUCKETS)
 });
 static PROBLEMS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
-    let options =
-        Opts::new("kijabi_ingress_problems", "Current warnings of an Ingress, by reason.");
-    register(default_registry(), IntGaugeVec::new(options, &["namespace", "ingress", "reason"]))
+    let help = "Current warnings of an Ingress, by reason.";
+    ApiServer.gauge("kijabi_ingress_problems", help, &["namespace", "ingress", "reason"])
 });
 pub(crate) static CONNECTIONS: LazyLock<IntGauge> = LazyLock::new(|| {
-    register(
-        default_registry(),
-        IntGauge::new("kijabi_ingress_connections", "Open connections of clients."),
-    )
+    let gauge = IntGauge::new("kijabi_ingress_connections", "Open connections of clients.");
+    register(default_registry(), gauge)
 });
 pub(crate) static CONNECTIONS_REFUSED: LazyLock<IntCounter> = LazyLock::new(|| {
     let help = "Connections closed at once because the client had its share.";

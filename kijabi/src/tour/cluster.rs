@@ -84,10 +84,8 @@ impl Cluster {
         let direct = self.pki.admin_kubeconfig_via(self.masters[0].api)?;
         kijabi_pki::write_private(&self.path(DIRECT_KUBECONFIG), direct.as_bytes())?;
         let pods: Dual<IpNet> = POD_RANGE.parse().map_err(anyhow::Error::msg)?;
-        let mut config = kijabi_agent::hollow::Config::new(
-            kubeconfig::client(&kubeconfig, None, None).await?,
-            NODES,
-        );
+        let client = kubeconfig::client(&kubeconfig, None, None).await?;
+        let mut config = kijabi_agent::hollow::Config::new(client, NODES);
         config.families = pods.families();
         nodes.start_hollow_nodes(config);
         kubeconfig::client(&kubeconfig, None, None).await

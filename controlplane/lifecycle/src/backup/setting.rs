@@ -222,7 +222,6 @@ mod tests {
         let member = kijabi_server::Member::start(kijabi_server::Config {
             data_dir: data.join(layout::STORE_DIR),
             listen_client_urls: vec![layout::store_socket(data)],
-            listen_peer_urls: Vec::new(),
             ..kijabi_server::Config::default()
         });
         let member = member.await.unwrap();
