@@ -196,9 +196,7 @@ async fn control_plane(
             return Ok(());
         }
         // Not cancelled: an API server that has half started could not be stopped.
-        let mut config = apiserver_config(settings, plane, data)?;
-        config.service_ranges = settings.cluster.service_ranges()?;
-        let api = roles.start_api(config).await?;
+        let api = roles.start_api(apiserver_config(settings, plane, data)?).await?;
         tokio::select! {
             ended = ended => ended,
             ended = with_api(settings, data, persistent, api, roles) => ended,
@@ -274,7 +272,7 @@ async fn start_control_plane_clients(
 ) -> anyhow::Result<kube::Client> {
     let (address, stop) = (balancer.address(), roles.stopping());
     let node = pki.node_kubeconfig(&settings.node_name)?;
-    let node = kubeconfig::client_for(Component::Kubelet, &node, Some(address)).await?;
+    let node = kubeconfig::client(&node, Some(address), Some(Component::Kubelet)).await?;
     chores::follow_servers(servers, node.clone(), balancer.clone(), stop);
 
     let holder = lease_identity::name(data, &settings.node_name)?;
@@ -294,7 +292,7 @@ async fn start_control_plane_clients(
     };
     control_plane.start(roles).await?;
 
-    let admin = kubeconfig::client_via(&pki.admin_kubeconfig()?, Some(address)).await?;
+    let admin = kubeconfig::client(&pki.admin_kubeconfig()?, Some(address), None).await?;
     if let Some(address) = settings.cluster.floating_address {
         let options = floating::Options {
             address,
@@ -480,6 +478,7 @@ fn apiserver_config(
         etcd_endpoints: vec![layout::store_socket(data)],
         pki_dir: data.join(layout::PKI_DIR),
         cluster_domain: settings.cluster.service_dns_domain.clone(),
+        service_ranges: settings.cluster.service_ranges()?,
         extra_names: settings.api_names(),
         hostname: settings.node_name.clone(),
         ..given

@@ -51,10 +51,7 @@ pub(crate) async fn up(args: cli::Up, shutdown: Shutdown) -> anyhow::Result<()> 
         let member = roles.start_store(store, Options::default()).await?;
         claim = Some(pid::claim(&data)?);
         super::chores::tend_process(&data, roles.stopping());
-        let mut config = apiserver_config(&args, &data)?;
-        config.service_ranges = args.api.service_ranges()?;
-        config.level = args.emulated_version;
-        let api = roles.start_api(config).await?;
+        let api = roles.start_api(apiserver_config(&args, &data)?).await?;
         tracing::info!(port = api.local_addr().port(), "the API server serves");
         write_private(&data.join(ADMIN_KUBECONFIG), api.pki().admin_kubeconfig()?.as_bytes())?;
         start_clients(&args, &data, &node_name, api, roles).await?;
@@ -101,6 +98,7 @@ fn apiserver_config(args: &cli::Up, data: &Path) -> anyhow::Result<kijabi_apiser
         pki_dir: data.join(PKI_DIR),
         // This machine is the node.
         allow_loopback_nodes: true,
+        level: args.emulated_version,
         ..args.api.config()?
     };
     config.history.directory.get_or_insert_with(|| data.join(HISTORY_DIR));
@@ -133,7 +131,7 @@ async fn start_clients(
         ingress_ports: args.disabled.ingress_ports(args.ingress_ports),
     };
     control_plane.start(roles).await?;
-    let admin = kubeconfig::client(&pki.admin_kubeconfig()?).await?;
+    let admin = kubeconfig::client(&pki.admin_kubeconfig()?, None, None).await?;
     // A simulated cluster has only Kubernetes' kinds, unless it is given manifests.
     if args.hollow == 0 || data.join(kijabi_lifecycle::machine::layout::MANIFESTS_DIR).exists() {
         let port = api.local_addr().port();
@@ -183,8 +181,8 @@ async fn agent_config(
     node_name: &str,
     pki: &Pki,
 ) -> anyhow::Result<kijabi_agent::Config> {
-    let client =
-        kubeconfig::client_for(Component::Kubelet, &pki.node_kubeconfig(node_name)?, None).await?;
+    let node = pki.node_kubeconfig(node_name)?;
+    let client = kubeconfig::client(&node, None, Some(Component::Kubelet)).await?;
     let agent = data.join(AGENT_DIR);
     std::fs::create_dir_all(&agent).context("cannot create the agent's directory")?;
     let mut addresses = vec![IpAddr::V4(Ipv4Addr::LOCALHOST)];
