@@ -9,7 +9,7 @@ mod layers;
 #[path = "tidy/pages.rs"]
 mod pages;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -176,6 +176,38 @@ fn the_stores_program_compiles_no_kubernetes_crate() {
             || above.contains(&format!("[package]\nname = \"{name}\""));
         assert!(!is_kubernetes, "store/cli depends on {name}");
     }
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|it: char| !it.is_alphanumeric() && it != '_').filter(|it| !it.is_empty())
+}
+
+#[test]
+fn an_item_is_pub_only_if_another_crate_names_it() {
+    // Wire types, a library that shares its folder with its program, and the manual's `Member`.
+    let exempt = ["proto/", "tests/simulation/", "store/server/src/member/mod.rs"];
+    let keywords = ["fn", "const", "static", "async", "unsafe"];
+    let sources = sources();
+    let mut only_in = HashMap::new();
+    let mut items = Vec::new();
+    for (name, text) in &sources {
+        let is_program = name.contains("/src/bin/") || name.ends_with("/src/main.rs");
+        let library = name.split_once("/src/").filter(|_| !is_program).map(|it| it.0);
+        let is_exempt = exempt.iter().any(|it| name.starts_with(it));
+        for line in text.lines() {
+            // An exported macro expands in other crates.
+            let user = library.filter(|_| !line.contains("$crate"));
+            for word in words(line) {
+                only_in.entry(word).or_insert(user).take_if(|known| Some(*known) != user);
+            }
+            let item = line.trim_start().strip_prefix("pub ").unwrap_or_default();
+            if !is_exempt && words(item).next().is_some_and(|it| keywords.contains(&it)) {
+                items.extend(words(item).find(|it| !keywords.contains(it)).map(|it| (name, it)));
+            }
+        }
+    }
+    items.retain(|(_, item)| only_in[item].is_some());
+    assert!(items.is_empty(), "no other crate names these: {items:#?}");
 }
 
 #[test]

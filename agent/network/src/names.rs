@@ -28,7 +28,7 @@ impl Names {
     }
 
     /// The nft table with this node's masquerading rule; the names of the others start with it.
-    pub fn nft_table(&self) -> String {
+    pub(crate) fn nft_table(&self) -> String {
         format!("kijabi-{}", self.id)
     }
 

@@ -24,7 +24,7 @@ pub const EVENT_QUEUE_MAX: usize = 16_384;
 /// Event requests in flight at a time.
 pub(crate) const EVENT_REQUESTS_MAX: usize = 4;
 /// Distinct events remembered for aggregation (client-go's LRU).
-pub const EVENT_MEMORY_MAX: usize = 4_096;
+pub(crate) const EVENT_MEMORY_MAX: usize = 4_096;
 /// Events of one source about one object that may go out in a burst (client-go's 25).
 pub(crate) const EVENT_BURST_MAX: u32 = 25;
 /// After a burst, one more event per object is allowed at this interval (client-go's 1/300 qps).

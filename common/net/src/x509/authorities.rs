@@ -55,7 +55,7 @@ impl Authorities {
             Err(PkiError::UnsupportedCriticalExtension) => {
                 Some("it has a critical extension that is not known".into())
             }
-            _ => keys::objection(parsed.public_key()),
+            _ => keys::key_objection(parsed.public_key()),
         };
         if let Some(objection) = objection {
             return Err(Unusable::Unsupported(format!("CA \"{}\": {objection}", parsed.subject())));

@@ -17,7 +17,7 @@ const P521: &str = "1.3.132.0.35";
 const OTHER_CURVES: &[(&str, &str)] = &[("1.3.132.0.33", "P-224"), ("1.3.132.0.10", "secp256k1")];
 
 /// Why a key cannot be used, if it cannot.
-pub fn objection(key: &SubjectPublicKeyInfo<'_>) -> Option<String> {
+pub fn key_objection(key: &SubjectPublicKeyInfo<'_>) -> Option<String> {
     match key.parsed() {
         Ok(PublicKey::RSA(rsa)) => match rsa.key_size() {
             bits if bits < RSA_BITS_MIN => Some(format!(

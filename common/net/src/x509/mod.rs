@@ -16,6 +16,6 @@ mod tests;
 pub use self::authorities::{Authorities, Unusable};
 pub use self::handshake::{check_tls12, check_tls13};
 pub use self::issuer::algorithm as signature_algorithm;
-pub use self::keys::objection as key_objection;
+pub use self::keys::key_objection;
 pub use self::names::check_host;
 pub use self::purpose::Purpose;

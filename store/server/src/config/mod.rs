@@ -226,13 +226,13 @@ impl Config {
     }
 
     /// The initial members by name with their peer URLs; only this member by default.
-    pub fn initial_members(&self) -> std::collections::BTreeMap<String, Vec<String>> {
+    pub(crate) fn initial_members(&self) -> std::collections::BTreeMap<String, Vec<String>> {
         bootstrap::initial_members(self)
     }
 
     /// etcd's checks for a new data directory: this member is in the initial cluster with its
     /// advertised URLs, and no URL is repeated.
-    pub fn check_bootstrap(&self) -> Result<(), String> {
+    pub(crate) fn check_bootstrap(&self) -> Result<(), String> {
         bootstrap::check(self)
     }
 }
