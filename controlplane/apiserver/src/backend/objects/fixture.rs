@@ -10,11 +10,17 @@ use super::{ObjectAt, Objects};
 use crate::base::status::ApiError;
 
 #[derive(Debug, Default)]
-pub(crate) struct Fixture(Vec<Arc<Value>>);
+pub(crate) struct Fixture {
+    pub(crate) cached: Vec<Arc<Value>>,
+    /// What a read of the store finds although the cache has not heard of it.
+    pub(crate) unheard: Option<Arc<Value>>,
+    /// Fails the test at any read but that of one object from the cache.
+    pub(crate) is_get_only: bool,
+}
 
 impl Fixture {
     pub(crate) fn new(objects: Vec<Value>) -> Self {
-        Self(objects.into_iter().map(Arc::new).collect())
+        Self { cached: objects.into_iter().map(Arc::new).collect(), ..Self::default() }
     }
 
     fn find(&self, at: ObjectAt<'_>) -> Option<Arc<Value>> {
@@ -25,7 +31,7 @@ impl Fixture {
                 && text(&meta["namespace"]) == at.namespace
                 && text(&meta["name"]) == at.name
         };
-        self.0.iter().find(is).cloned()
+        self.cached.iter().find(is).cloned()
     }
 }
 
@@ -38,7 +44,8 @@ impl Objects for Fixture {
         &'a self,
         at: ObjectAt<'a>,
     ) -> BoxFuture<'a, Result<Option<Arc<Value>>, ApiError>> {
-        self.get(at)
+        assert!(!self.is_get_only, "the store was read");
+        Box::pin(std::future::ready(Ok(self.find(at).or_else(|| self.unheard.clone()))))
     }
 
     fn list<'a>(
@@ -46,7 +53,8 @@ impl Objects for Fixture {
         _group: &'a str,
         plural: &'a str,
     ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
-        let all = self.0.iter().filter(|object| object["kind"] == plural).cloned().collect();
+        assert!(!self.is_get_only, "objects were listed");
+        let all = self.cached.iter().filter(|object| object["kind"] == plural).cloned().collect();
         Box::pin(std::future::ready(Ok(all)))
     }
 

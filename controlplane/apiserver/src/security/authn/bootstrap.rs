@@ -42,56 +42,10 @@ fn text(encoded: &Value) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use futures::future::BoxFuture;
     use serde_json::json;
 
     use super::*;
     use crate::backend::objects::fixture::Fixture;
-
-    /// Objects whose store must not be read.
-    struct CacheOnly(Fixture);
-
-    impl Objects for CacheOnly {
-        fn get<'a>(
-            &'a self,
-            at: ObjectAt<'a>,
-        ) -> BoxFuture<'a, Result<Option<Arc<Value>>, ApiError>> {
-            self.0.get(at)
-        }
-
-        fn get_live<'a>(
-            &'a self,
-            _at: ObjectAt<'a>,
-        ) -> BoxFuture<'a, Result<Option<Arc<Value>>, ApiError>> {
-            panic!("a guess has read the store")
-        }
-
-        fn list<'a>(
-            &'a self,
-            _group: &'a str,
-            _plural: &'a str,
-        ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
-            panic!("a guess has listed objects")
-        }
-
-        fn list_live<'a>(
-            &'a self,
-            _group: &'a str,
-            _plural: &'a str,
-        ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
-            panic!("a guess has listed objects in the store")
-        }
-
-        fn pods_on<'a>(
-            &'a self,
-            _node: &'a str,
-            _namespace: &'a str,
-        ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
-            panic!("a guess has listed pods")
-        }
-    }
 
     const GOOD: [(&str, &str); 5] = [
         ("token-id", "abcdef"),
@@ -108,7 +62,7 @@ mod tests {
             secret["data"][field] = STANDARD.encode(value).into();
         }
         adjust(&mut secret);
-        let objects = CacheOnly(Fixture::new(vec![secret]));
+        let objects = Fixture { is_get_only: true, ..Fixture::new(vec![secret]) };
         let now = "2026-01-01T00:00:00Z".parse().unwrap();
         user_of(&objects, &token.parse().unwrap(), now).await.unwrap()
     }

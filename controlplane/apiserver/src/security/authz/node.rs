@@ -251,56 +251,11 @@ fn refers_to(pod: &Value, what: &str, name: &str) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use futures::FutureExt as _;
-    use futures::future::BoxFuture;
     use http::Method;
     use serde_json::json;
 
     use super::*;
     use crate::backend::objects::fixture::Fixture;
-
-    /// A store with one pod that the cache has not heard of yet.
-    struct Unheard(Option<Arc<Value>>);
-
-    impl Objects for Unheard {
-        fn get<'a>(
-            &'a self,
-            _at: ObjectAt<'a>,
-        ) -> BoxFuture<'a, Result<Option<Arc<Value>>, ApiError>> {
-            async { Ok(None) }.boxed()
-        }
-
-        fn get_live<'a>(
-            &'a self,
-            _at: ObjectAt<'a>,
-        ) -> BoxFuture<'a, Result<Option<Arc<Value>>, ApiError>> {
-            async { Ok(self.0.clone()) }.boxed()
-        }
-
-        fn list<'a>(
-            &'a self,
-            _group: &'a str,
-            _plural: &'a str,
-        ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
-            async { Ok(Vec::new()) }.boxed()
-        }
-
-        fn list_live<'a>(
-            &'a self,
-            group: &'a str,
-            plural: &'a str,
-        ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
-            self.list(group, plural)
-        }
-
-        fn pods_on<'a>(
-            &'a self,
-            _node: &'a str,
-            _namespace: &'a str,
-        ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
-            async { Ok(Vec::new()) }.boxed()
-        }
-    }
 
     #[tokio::test]
     async fn volumes_are_a_nodes_own_or_those_of_its_pods() {
@@ -380,7 +335,8 @@ mod tests {
         let info = RequestInfo::parse(&Method::GET, path, None).unwrap();
         let on = |node: &str| Some(Arc::new(json!({"spec": {"nodeName": node}})));
         for (there, allowed) in [(on("a"), true), (on("b"), false), (on(""), false), (None, true)] {
-            let related = is_related(&Unheard(there.clone()), "a", &info).await.unwrap();
+            let objects = Fixture { unheard: there.clone(), ..Fixture::default() };
+            let related = is_related(&objects, "a", &info).await.unwrap();
             assert_eq!(related, Some(allowed), "{there:?}");
         }
     }
