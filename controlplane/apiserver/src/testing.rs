@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use kijabi_harness::member::{Kind, Member};
+use kijabi_harness::process::succeed;
 
 use crate::backend::storage::Client;
 
@@ -20,9 +21,5 @@ pub(crate) fn connect(url: &str) -> Client {
 pub(crate) fn openssl(arguments: &str, key: &str) -> String {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("key.pem"), key).unwrap();
-    let mut command = Command::new("openssl");
-    command.args(arguments.split_whitespace()).current_dir(&folder);
-    let done = command.output().unwrap();
-    assert!(done.status.success(), "{arguments}: {}", String::from_utf8_lossy(&done.stderr));
-    String::from_utf8(done.stdout).unwrap()
+    succeed(Command::new("openssl").args(arguments.split_whitespace()).current_dir(&folder))
 }

@@ -14,21 +14,10 @@ use kijabi_agent::pod::{Known, NodeContext, Shared};
 use kijabi_agent::runtime::memory::{Addresses, Memory};
 use kijabi_client::outcome::LATE_WRITE_MAX;
 use kijabi_common::tasks::Shutdown;
+use kijabi_harness::poll::eventually;
 use serde_json::{Value, json};
 
 use crate::api::FakeApi;
-
-/// Long enough for a busy machine, short enough to see a hang.
-const PATIENCE: Duration = Duration::from_secs(90);
-
-/// Waits until something holds.
-async fn eventually<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut() -> F) {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
-    while !holds().await {
-        assert!(tokio::time::Instant::now() < deadline, "in vain waited for: {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
 
 /// Whether all containers are ready.
 fn is_ready(pod: &Value) -> bool {

@@ -151,13 +151,7 @@ async fn objects_share_a_lease_and_expire_with_it() {
     let lease = pool.lease(&client).await.unwrap();
     assert_eq!(pool.lease(&client).await.unwrap(), lease);
     done(client.create(&key("a"), value("1"), lease).await.unwrap());
-    for _ in 0..300 {
-        if client.get(&key("a")).await.unwrap().0.is_none() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    panic!("the object did not expire within 30 s");
+    eventually("it expires", async || client.get(&key("a")).await.unwrap().0.is_none()).await;
 }
 
 #[tokio::test]

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use http_body_util::BodyExt as _;
 use kijabi_common::tasks::Shutdown;
+use kijabi_harness::poll::eventually;
 use serde_json::{Value, json};
 
 use super::Handlers;
@@ -67,13 +68,7 @@ impl Api {
         let registry = Registry::new(connect(&etcd.url), shutdown.clone()).unwrap();
         let chain = chain(&registry);
         registry.run();
-        for _ in 0..200 {
-            if registry.unready().is_empty() {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(25)).await;
-        }
-        assert!(registry.unready().is_empty(), "the caches did not fill within 5 s");
+        eventually("the caches fill", async || registry.unready().is_empty()).await;
         let handlers = Handlers::new(registry.clone(), chain);
         Self { etcd, registry, handlers, shutdown }
     }
