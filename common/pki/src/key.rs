@@ -211,10 +211,7 @@ mod tests {
     fn openssl(arguments: &str, key: &str) -> String {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("key.pem"), key).unwrap();
-        let mut command = std::process::Command::new("openssl");
-        let done = command.args(arguments.split_whitespace()).current_dir(&dir).output().unwrap();
-        assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-        String::from_utf8(done.stdout).unwrap()
+        String::from_utf8(crate::tests::openssl(dir.path(), arguments).stdout).unwrap()
     }
 
     #[test]

@@ -113,9 +113,7 @@ mod tests {
         std::fs::write(directory.path().join("key"), key.pem).unwrap();
         std::fs::write(directory.path().join("request"), key.request).unwrap();
         let openssl = |arguments: &str| {
-            let mut command = std::process::Command::new("openssl");
-            let done = command.args(arguments.split(' ')).current_dir(&directory).output().unwrap();
-            assert!(done.status.success(), "{key_type}: {done:?}");
+            let done = crate::tests::openssl(directory.path(), arguments);
             String::from_utf8([done.stdout, done.stderr].concat()).unwrap()
         };
         let shown = openssl("req -inform DER -in request -verify -pubkey -text -noout");

@@ -54,10 +54,12 @@ fn a_damaged_file_is_named_and_kept() {
     assert_eq!(std::fs::read(dir.path().join("ca.key")).unwrap(), b"nonsense");
 }
 
-fn openssl(dir: &Path, arguments: &str) {
+/// Runs openssl in `dir`. It must succeed.
+pub(crate) fn openssl(dir: &Path, arguments: &str) -> std::process::Output {
     let mut command = std::process::Command::new("openssl");
     let done = command.args(arguments.split_whitespace()).current_dir(dir).output().unwrap();
-    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+    assert!(done.status.success(), "{arguments}: {}", String::from_utf8_lossy(&done.stderr));
+    done
 }
 
 fn text(dir: &Path, file: &str) -> String {

@@ -318,24 +318,13 @@ fn sec1_to_pkcs8(algorithm: &'static signature::EcdsaSigningAlgorithm, sec1: &[u
 
 #[cfg(test)]
 mod tests {
-    use std::process::Command;
-
     use super::*;
 
     /// Generates keys with openssl, as operators do.
     fn openssl(dir: &std::path::Path, arguments: &str) -> Vec<u8> {
-        let out = dir.join("out.pem");
-        let mut words = arguments.split_whitespace();
-        let done = Command::new("openssl")
-            .args(words.next())
-            .arg("-out")
-            .arg(&out)
-            .args(words)
-            .current_dir(dir)
-            .output()
-            .unwrap();
-        assert!(done.status.success(), "{arguments}: {}", String::from_utf8_lossy(&done.stderr));
-        std::fs::read(out).unwrap()
+        let (command, options) = arguments.split_once(' ').unwrap();
+        crate::tests::openssl(dir, &format!("{command} -out out.pem {options}"));
+        std::fs::read(dir.join("out.pem")).unwrap()
     }
 
     fn pair(make: &str, public: &str) -> (Vec<u8>, Vec<u8>) {
