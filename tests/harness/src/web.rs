@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 
 use crate::poll::TIMEOUT;
 
-/// Where a request goes: a URL, or a member in this process.
+/// Where a request goes: a URL, an address, or a member in this process.
 pub trait Server {
     /// Its host and port.
     fn address(&self) -> String;
@@ -20,6 +20,12 @@ pub trait Server {
 impl Server for &str {
     fn address(&self) -> String {
         self.trim_start_matches("http://").to_owned()
+    }
+}
+
+impl Server for std::net::SocketAddr {
+    fn address(&self) -> String {
+        self.to_string()
     }
 }
 
@@ -94,7 +100,11 @@ pub struct Lines {
 impl Lines {
     /// Opens a stream.
     pub async fn open(server: impl Server, path: &str, body: &Value) -> Self {
-        let response = send(server, post(path, body)).await;
+        Self::of(send(server, post(path, body)).await)
+    }
+
+    /// Reads a response, which must be a success.
+    pub fn of(response: Response<Incoming>) -> Self {
         assert_eq!(response.status(), StatusCode::OK);
         Self { body: response.into_body(), buffer: Vec::new() }
     }

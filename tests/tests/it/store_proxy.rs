@@ -11,7 +11,7 @@ use kijabi_harness::member::{Kind, Member};
 use kijabi_harness::ports::free_port;
 use kijabi_harness::process::{Program, kijabi, run, succeed};
 use kijabi_harness::request::{self, cancel, progress};
-use kijabi_harness::{clients, poll};
+use kijabi_harness::{clients, poll, web};
 use kijabi_proto::etcdserverpb as pb;
 use tempfile::TempDir;
 
@@ -65,21 +65,14 @@ impl Proxy {
         clients::grpc(&format!("http://{}", self.address)).await
     }
 
-    /// A page of plain HTTP: its status and its body.
-    fn page(&self, path: &str) -> (String, String) {
-        let url = format!("http://{}{path}", self.address);
-        let answer = succeed(Command::new("curl").args(["-s", "-w", "\n%{http_code}", &url]));
-        let (body, status) = answer.rsplit_once('\n').unwrap();
-        (status.to_owned(), body.to_owned())
-    }
-
     /// Waits until a metric of the proxy has a value.
-    fn shows(&self, metric: &str, value: u64) {
+    async fn shows(&self, metric: &str, value: u64) {
         let line = format!("etcd_grpc_proxy_{metric} {value}");
-        poll::blocking(&line, LIMIT, || {
-            let (_, page) = self.page("/proxy/metrics");
+        poll::eventually(&line, async || {
+            let (_, page) = web::get(self.address(), "/proxy/metrics").await;
             if page.lines().any(|found| found == line) { Ok(()) } else { Err(page) }
-        });
+        })
+        .await;
     }
 }
 
@@ -184,10 +177,10 @@ async fn watchers_share_a_watch_and_each_gets_everything_once() {
     for watcher in watchers.iter_mut().chain([&mut late]) {
         assert_eq!(events(watcher, 2).await, ["a=4@5", "a=@6"]);
     }
-    proxy.shows("watchers_coalescing_total", 10);
+    proxy.shows("watchers_coalescing_total", 10).await;
     let first = watchers.remove(0);
     drop(first);
-    proxy.shows("watchers_coalescing_total", 9);
+    proxy.shows("watchers_coalescing_total", 9).await;
     direct.put("a", "5", None).await.unwrap();
     assert_eq!(events(&mut watchers[0], 1).await, ["a=5@7"]);
     // What is compacted away is told as by a member.
@@ -276,13 +269,14 @@ async fn reads_are_kept_until_they_are_old() {
         found.kvs()[0].value_str().unwrap().to_owned()
     };
     assert_eq!([read(&mut client).await, read(&mut client).await], ["1", "1"]);
-    proxy.shows("cache_hits_total", 1);
-    proxy.shows("cache_misses_total", 1);
+    proxy.shows("cache_hits_total", 1).await;
+    proxy.shows("cache_misses_total", 1).await;
     client.put("a", "2", None).await.unwrap();
     assert_eq!(read(&mut client).await, "2");
-    assert_eq!(proxy.page("/health"), ("200".into(), r#"{"health":"true","reason":""}"#.into()));
-    assert_eq!(proxy.page("/proxy/health").0, "200");
-    assert!(proxy.page("/metrics").1.contains("etcd_server_has_leader 1"));
+    let page = |path| web::get(proxy.address(), path);
+    assert_eq!(page("/health").await, (200, r#"{"health":"true","reason":""}"#.into()));
+    assert_eq!(page("/proxy/health").await.0, 200);
+    assert!(page("/metrics").await.1.contains("etcd_server_has_leader 1"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

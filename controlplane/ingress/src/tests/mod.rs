@@ -21,6 +21,7 @@ use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::networking::v1::IngressClass;
 use kijabi_client::{Cache, Key};
 use kijabi_common::tasks::{self, Shutdown};
+use kijabi_harness::web;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -159,18 +160,10 @@ async fn of_class(
 }
 
 async fn ask(at: SocketAddr, request: http::request::Builder, body: &str) -> (StatusCode, String) {
-    let stream = TcpStream::connect(at).await.unwrap();
-    let (mut client, connection) = http1::handshake(TokioIo::new(stream)).await.unwrap();
-    tasks::spawn("client", async move { drop(connection.await) });
     let request = request.body(Full::new(Bytes::from(body.to_owned()))).unwrap();
-    let response = client.send_request(request).await.unwrap();
-    let status = response.status();
-    assert_eq!(response.headers()[header::SERVER], "kijabi");
-    if let Some(location) = response.headers().get(header::LOCATION) {
-        return (status, location.to_str().unwrap().to_owned());
-    }
-    let body = response.into_body().collect().await.unwrap().to_bytes();
-    (status, String::from_utf8_lossy(&body).into_owned())
+    let (status, headers, body) = web::read(web::send(at, request).await).await;
+    assert_eq!(headers[header::SERVER], "kijabi");
+    (status, headers.get(header::LOCATION).map_or(body, |it| it.to_str().unwrap().to_owned()))
 }
 
 #[tokio::test]

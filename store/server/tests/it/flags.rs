@@ -5,10 +5,11 @@ use kijabi_harness::clients::put;
 use kijabi_harness::embedded::{Cluster, config, start};
 use kijabi_harness::poll::{TIMEOUT, eventually};
 use kijabi_harness::ports::free_port;
+use kijabi_harness::web::raw;
 use kijabi_server::config::TlsFiles;
 use kijabi_server::{Config, Member};
 
-use crate::tls_client::{Client, raw};
+use crate::tls_client::Client;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_port_takes_clients_with_and_without_tls() {
@@ -40,8 +41,8 @@ async fn one_port_takes_clients_with_and_without_tls() {
         let secure = Client::new(&ca.file(), None).get(address, "/health").await.unwrap();
         assert_eq!(secure.status, "HTTP/1.1 200 OK");
         let request = b"GET /health HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
-        let plain = raw(address, request).await.unwrap();
-        assert!(plain.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&plain));
+        let plain = raw(address, request).await;
+        assert!(plain.starts_with("HTTP/1.1 200"), "{plain}");
     }
     let mut client = etcd_client::Client::connect([&urls[0]], None).await.unwrap();
     client.put("k", "v", None).await.unwrap();

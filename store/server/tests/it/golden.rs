@@ -9,10 +9,10 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::Request;
-use http_body_util::{BodyExt as _, Full};
+use http_body_util::Full;
 use kijabi_harness::embedded::config;
 use kijabi_harness::poll::TIMEOUT;
-use kijabi_harness::web::{read, send};
+use kijabi_harness::web::{Lines, read, send};
 use kijabi_server::Member;
 use serde_json::{Map, Value, json};
 
@@ -111,7 +111,8 @@ async fn run_case(member: &Member, case: &Value, tokens: &mut BTreeMap<String, S
     let code = response.status().as_u16();
     if let Some(lines) = case["stream_lines"].as_u64().filter(|_| code == 200) {
         let recorded = &case["answer"]["lines"];
-        return json!({"code": code, "lines": read_lines(response, lines, recorded).await});
+        let lines = read_lines(Lines::of(response), lines, recorded).await;
+        return json!({"code": code, "lines": lines});
     }
     let (_, _, text) = read(response).await;
     let Ok(actual) = serde_json::from_str::<Value>(&text) else {
@@ -124,22 +125,13 @@ async fn run_case(member: &Member, case: &Value, tokens: &mut BTreeMap<String, S
 }
 
 /// Reads as many lines as were recorded. A recorded silence is checked with a short timeout.
-async fn read_lines(
-    response: http::Response<hyper::body::Incoming>,
-    lines: u64,
-    recorded: &Value,
-) -> Value {
-    let (mut body, mut buffer, mut received) = (response.into_body(), Vec::new(), Vec::new());
+async fn read_lines(mut stream: Lines, lines: u64, recorded: &Value) -> Value {
+    let mut received = Vec::new();
     while (received.len() as u64) < lines {
-        if let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
-            let line: Vec<u8> = buffer.drain(..=end).collect();
-            received.push(mask(serde_json::from_slice(&line).unwrap(), &mut Vec::new()));
-            continue;
-        }
         let silent = recorded[received.len()] == SILENCE;
         let timeout = if silent { Duration::from_millis(200) } else { TIMEOUT };
-        match tokio::time::timeout(timeout, body.frame()).await {
-            Ok(Some(frame)) => buffer.extend_from_slice(&frame.unwrap().into_data().unwrap()),
+        match tokio::time::timeout(timeout, stream.next()).await {
+            Ok(Some(line)) => received.push(mask(line, &mut Vec::new())),
             Ok(None) => break,
             Err(_elapsed) => {
                 received.push(SILENCE.into());

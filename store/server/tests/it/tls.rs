@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use kijabi_harness::authority::{Authority, CertFiles, Defect, LOCAL_HOSTS, write_atomically};
 use kijabi_harness::embedded::{Cluster, mutual_tls};
+use kijabi_harness::process::succeed;
+use kijabi_harness::web::raw;
 use kijabi_server::config::{TlsFiles, TlsLimits, TlsVersion};
 use kijabi_server::{Config, Member};
 use rustls::ProtocolVersion;
 use tokio::io::AsyncReadExt as _;
 
-use crate::tls_client::{Client, TlsResponse, client_hello, raw};
+use crate::tls_client::{Client, TIMEOUT, TlsResponse, client_hello};
 
 fn config(dir: &Path) -> Config {
     Config {
@@ -134,8 +136,12 @@ async fn versions_and_suites_are_those_of_the_settings() {
         client_hello([3, 3], &[[0x00, 0x2f], [0x00, 0x05]]),
         client_hello([3, 3], &[[0xc0, 0x2b]]),
     ] {
-        let response = raw(address, &hello).await.unwrap();
-        assert_eq!(response.first(), Some(&21), "an alert and no handshake: {response:?}");
+        let response = raw(address, &hello).await;
+        assert_eq!(
+            response.as_bytes().first(),
+            Some(&21),
+            "an alert and no handshake: {response:?}"
+        );
     }
     member.shutdown().await;
 
@@ -225,20 +231,18 @@ async fn plaintext_and_silent_connections_are_closed() {
     both.listen_client_urls.push("http://127.0.0.1:0".into());
     let member = Member::start(both).await.unwrap();
     let (secure, plain) = (member.client_addrs()[0], member.client_addrs()[1]);
-    let response = raw(secure, b"GET /health HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
-    assert!(!response.starts_with(b"HTTP/1.1 200"), "{response:?}");
+    let response = raw(secure, b"GET /health HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    assert!(!response.starts_with("HTTP/1.1 200"), "{response:?}");
 
     // Silence, a partial handshake and a partial preface all time out.
     let hello = client_hello([3, 3], &[[0xc0, 0x2b]]);
-    let (a, b, c, d) = tokio::join!(
+    let closing = futures::future::join_all([
         raw(secure, b""),
         raw(secure, &hello[..20]),
         raw(plain, b""),
         raw(plain, b"PRI * HTTP/2.0\r\n"),
-    );
-    for ended in [a, b, c, d] {
-        ended.unwrap();
-    }
+    ]);
+    tokio::time::timeout(TIMEOUT, closing).await.expect("the server closes them");
     // Many stalled handshakes do not block other clients.
     let mut silent = Vec::new();
     for _ in 0..1_500 {
@@ -290,15 +294,9 @@ async fn unusable_files_are_reported_at_startup() {
 /// One self-signed certificate for all members, which is also their CA, as in many tutorials.
 fn openssl_self_signed(dir: &Path) -> TlsFiles {
     let (cert, key) = (dir.join("own.crt"), dir.join("own.key"));
-    let generated = std::process::Command::new("openssl")
-        .args(["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=own", "-days", "9"])
-        .args(["-addext", "subjectAltName=IP:127.0.0.1", "-keyout"])
-        .arg(&key)
-        .arg("-out")
-        .arg(&cert)
-        .output()
-        .unwrap();
-    assert!(generated.status.success(), "{generated:?}");
+    let line = "req -x509 -newkey rsa:2048 -nodes -subj /CN=own -days 9 \
+                -addext subjectAltName=IP:127.0.0.1 -keyout own.key -out own.crt";
+    succeed(std::process::Command::new("openssl").args(line.split(' ')).current_dir(dir));
     TlsFiles {
         cert_file: Some(cert.clone()),
         key_file: Some(key),

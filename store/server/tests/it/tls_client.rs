@@ -94,18 +94,6 @@ impl Client {
     }
 }
 
-/// Sends bytes and returns all that comes back until the server closes.
-pub(crate) async fn raw(address: SocketAddr, bytes: &[u8]) -> Result<Vec<u8>, String> {
-    let mut stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
-    stream.write_all(bytes).await.map_err(|error| error.to_string())?;
-    let mut response = Vec::new();
-    match tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response)).await {
-        Err(_) => Err("the server keeps the connection".into()),
-        // Unread input turns the close into a reset, which counts too.
-        Ok(_) => Ok(response),
-    }
-}
-
 /// A ClientHello with this maximum version and these cipher suites.
 pub(crate) fn client_hello(version: [u8; 2], suites: &[[u8; 2]]) -> Vec<u8> {
     let mut body = version.to_vec();
