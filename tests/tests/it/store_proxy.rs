@@ -1,11 +1,11 @@
 //! `etcd gateway` and `etcd grpc-proxy` as processes, with stock clients.
 
 use std::os::unix::fs::symlink;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions, GetOptions, PutOptions, WatchOptions, WatchStream};
+use kijabi_harness::authority::{Authority, Defect, LOCAL_HOSTS};
 use kijabi_harness::faults::{Cluster, ClusterProgram};
 use kijabi_harness::member::{Kind, Member};
 use kijabi_harness::ports::free_port;
@@ -363,32 +363,24 @@ fn proxies_find_each_other() {
     });
 }
 
-/// A certificate for 127.0.0.1 that signs itself, without a common name.
-fn certificate(folder: &Path, name: &str) -> [String; 2] {
-    let [cert, key] = ["crt", "key"].map(|kind| folder.join(format!("{name}.{kind}")));
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]);
-    let rcgen::CertifiedKey { cert: certificate, signing_key } = made.unwrap();
-    std::fs::write(&cert, certificate.pem()).unwrap();
-    std::fs::write(&key, signing_key.serialize_pem()).unwrap();
-    [cert, key].map(|path| path.display().to_string())
-}
-
 #[test]
 #[ignore = "needs etcd 3.4"]
 fn both_sides_may_have_tls() {
     let folder = tempfile::tempdir().unwrap();
-    let [cert, key] = certificate(folder.path(), "member");
+    let ca = Authority::new(folder.path(), "ca");
+    let pair = ca.issue("member", 1, LOCAL_HOSTS, Defect::None);
     let port = free_port();
     let url = format!("https://127.0.0.1:{port}");
     let flags = [
         &format!("--listen-client-urls={url}"),
         &format!("--advertise-client-urls={url}"),
-        &format!("--cert-file={cert}"),
-        &format!("--key-file={key}"),
+        &format!("--cert-file={}", pair.cert.display()),
+        &format!("--key-file={}", pair.key.display()),
     ];
     let flags = flags.map(String::as_str);
     let _member = Member::start_with(Kind::Ours, &flags);
-    let proxy = Proxy::start("grpc-proxy", &url, &["--auto-tls", &format!("--cacert={cert}")]);
+    let trusted = format!("--cacert={}", ca.file().display());
+    let proxy = Proxy::start("grpc-proxy", &url, &["--auto-tls", &trusted]);
     let made = proxy.folder.path().join("data/fixtures/proxy/cert.pem");
     let authority = format!("--cacert={}", made.display());
     let secure = format!("https://{}", proxy.address);
