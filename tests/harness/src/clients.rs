@@ -5,6 +5,9 @@ use std::process::Command;
 use etcd_client::Client;
 use tonic::transport::Channel;
 
+/// The password of the user `root` after [`enable_auth`].
+pub const PASSWORD: &str = "secret";
+
 /// The stock client, which shares no code with the store.
 pub async fn client(url: &str) -> Client {
     Client::connect([url], None).await.unwrap()
@@ -26,6 +29,14 @@ pub fn etcdctl(endpoints: &str) -> Command {
 /// Puts a key, and returns the new revision.
 pub async fn put(client: &mut Client, key: &str, value: &str) -> i64 {
     client.put(key, value, None).await.unwrap().header().unwrap().revision()
+}
+
+/// Adds the user and the role `root`, and enables authentication.
+pub async fn enable_auth(client: &mut Client) {
+    client.user_add("root", PASSWORD, None).await.unwrap();
+    client.role_add("root").await.unwrap();
+    client.user_grant_role("root", "root").await.unwrap();
+    client.auth_enable().await.unwrap();
 }
 
 /// The id of the member that answers.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kijabi_common::tasks;
 use kijabi_faults::client::Client;
+use kijabi_harness::clients::{PASSWORD, enable_auth};
 use kijabi_harness::member::{Kind, Member};
 use kijabi_harness::request::{self, get, op, put, span};
 use kijabi_proto::etcdserverpb as pb;
@@ -131,15 +132,8 @@ async fn a_hundred_thousand_watches_that_nobody_reads_are_bounded() {
 async fn a_flood_of_wrong_logins_is_answered_or_turned_away() {
     const LOGINS: usize = 10_000;
     let mut member = Member::start_with(Kind::Ours, &["--bcrypt-cost=8"]);
-    let client = member.grpc().await;
-    let mut auth = AuthClient::new(client.channel());
-    let (name, password) = ("root".to_owned(), "right".to_owned());
-    let user = pb::AuthUserAddRequest { name: name.clone(), password, ..Default::default() };
-    auth.user_add(user).await.unwrap();
-    auth.role_add(pb::AuthRoleAddRequest { name: name.clone() }).await.unwrap();
-    let grant = pb::AuthUserGrantRoleRequest { user: name.clone(), role: name };
-    auth.user_grant_role(grant).await.unwrap();
-    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+    enable_auth(&mut member.client().await).await;
+    let auth = AuthClient::new(member.grpc().await.channel());
     let login = |name: &str, password: &str| {
         let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
         let mut auth = auth.clone();
@@ -149,7 +143,7 @@ async fn a_flood_of_wrong_logins_is_answered_or_turned_away() {
         .map(|number| {
             let (name, password) = [
                 ("root", "wrong".to_owned()),
-                ("nobody", "right".to_owned()),
+                ("nobody", PASSWORD.to_owned()),
                 ("root", String::new()),
                 ("root", "x".repeat(10_000)),
             ][number % 4]
@@ -169,7 +163,7 @@ async fn a_flood_of_wrong_logins_is_answered_or_turned_away() {
         }
     }
     assert!(checked > 0, "nobody was answered");
-    let right = login("root", "right").await.unwrap().into_inner();
+    let right = login("root", PASSWORD).await.unwrap().into_inner();
     assert!(!right.token.is_empty());
     let peak = peak(&mut member);
     assert!(peak < MEMORY_MAX, "{} MiB", peak >> 20);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use http::HeaderValue;
+use kijabi_harness::clients::enable_auth;
 use kijabi_harness::member::{Kind, Member};
 use kijabi_proto::command::{TxnAnswer, TxnsRequest, TxnsResponse};
 use kijabi_proto::etcdserverpb::{self as pb, request_op};
@@ -76,10 +77,7 @@ async fn a_shared_call_is_bounded_and_needs_the_rights_of_each_transaction() {
     let refused = together(&link, &vec![create("b", 0); TXNS_MAX + 1]).await;
     assert_eq!(refused.unwrap_err().code(), Code::InvalidArgument);
 
-    let mut admin = member.client().await;
-    admin.user_add("root", "secret", None).await.unwrap();
-    admin.user_grant_role("root", "root").await.unwrap();
-    admin.auth_enable().await.unwrap();
+    enable_auth(&mut member.client().await).await;
     let alone = client.kv().txn(create("c", 0)).await.unwrap_err();
     let shared = together(&link, &[create("c", 0)]).await.unwrap().remove(0);
     assert_eq!((shared.code.into(), shared.message.as_str()), (alone.code(), alone.message()));

@@ -15,21 +15,13 @@ use kijabi_server::config::Options;
 use kijabi_standby::State;
 use kijabi_store_client::{Connection, StoreFlags};
 
-pub(crate) use kijabi_harness::clients::{client, put};
+pub(crate) use kijabi_harness::clients::{PASSWORD, client, enable_auth, put};
 pub(crate) use kijabi_harness::poll::eventually;
 
 pub(crate) const LEARNER: &str = "etcdserver: rpc not supported for learner";
-pub(crate) const PASSWORD: &str = "secret";
 
 pub(crate) async fn log_in(url: &str, user: &str, password: &str) -> Option<Client> {
     Client::connect([url], Some(ConnectOptions::new().with_user(user, password))).await.ok()
-}
-
-pub(crate) async fn enable_auth(client: &mut Client) {
-    client.user_add("root", PASSWORD, None).await.unwrap();
-    client.role_add("root").await.unwrap();
-    client.user_grant_role("root", "root").await.unwrap();
-    client.auth_enable().await.unwrap();
 }
 
 /// A key with its value, create and mod revision, version and lease.
