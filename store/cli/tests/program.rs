@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use kijabi_harness::poll;
-use kijabi_harness::process::Program;
+use kijabi_harness::process::{self, Program};
 use serde_json::Value;
 use tempfile::{TempDir, tempdir};
 
@@ -26,9 +26,7 @@ fn command(directory: &Path, line: &str) -> Command {
 }
 
 fn succeed(directory: &Path, line: &str) -> String {
-    let output = command(directory, line).output().expect("run the program");
-    assert!(output.status.success(), "{line}: {output:?}");
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    process::succeed(&mut command(directory, line))
 }
 
 fn refusal(directory: &Path, line: &str) -> String {

@@ -123,10 +123,11 @@ fn every_load_gets_the_right_responses_from_three_members() {
     assert!(results["problems"].to_string().contains("slow disk: not measured"), "{results}");
 }
 
-/// A program whose members get this flag.
-fn store_with(directory: &Path, flag: &str) -> PathBuf {
-    let (program, kijabi) = (directory.join("wrapped"), process::kijabi());
-    fs::write(&program, format!("#!/bin/sh\nexec '{}' \"$@\" {flag}", kijabi.display())).unwrap();
+/// A program whose members run `script` first, and get this flag.
+fn store_with(directory: &Path, script: &str, flag: &str) -> PathBuf {
+    let program = directory.join("wrapped");
+    let text = format!("#!/bin/sh\n{script}\nexec '{}' \"$@\" {flag}", process::kijabi().display());
+    fs::write(&program, text).unwrap();
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
     program
 }
@@ -139,7 +140,7 @@ fn a_run_fails_if_the_previous_release_is_faster_or_does_not_start() {
     ] {
         let out = tempfile::tempdir().unwrap();
         let mut command = loads(out.path(), "--members=1 --loads");
-        command.args(["logins beside", "--previous"]).arg(store_with(out.path(), flag));
+        command.args(["logins beside", "--previous"]).arg(store_with(out.path(), "", flag));
         let output = process::run(&mut command);
         let results = String::from_utf8_lossy(&output.stdout);
         assert_eq!(output.status.code(), Some(1), "{results}");
@@ -151,13 +152,9 @@ fn a_run_fails_if_the_previous_release_is_faster_or_does_not_start() {
 
 /// A program whose members first write 256 MiB into their data directory.
 fn wasteful_store(directory: &Path) -> PathBuf {
-    let (program, kijabi) = (directory.join("wasteful"), process::kijabi());
     let script = r#"for word; do case $word in --data-dir=*) data=${word#*=}
         mkdir -m 700 "$data"; fallocate -l 256M "$data/waste" ;; esac; done"#;
-    fs::write(&program, format!("#!/bin/sh\n{script}\nexec '{}' \"$@\"", kijabi.display()))
-        .unwrap();
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
-    program
+    store_with(directory, script, "")
 }
 
 #[test]

@@ -17,7 +17,7 @@ fn all() -> pb::RangeRequest {
 }
 
 /// The messages of a stream, and the one message that they are together.
-async fn stream(
+pub(crate) async fn stream(
     client: &Client,
     request: pb::RangeRequest,
 ) -> Result<(Vec<pb::RangeResponse>, pb::RangeResponse), Status> {

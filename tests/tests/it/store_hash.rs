@@ -8,10 +8,10 @@ const OPERATIONS: u64 = 400;
 const KEYS: u64 = 12;
 
 /// A small generator, so that both members get the same operations on every run.
-struct Numbers(u64);
+pub(crate) struct Numbers(pub(crate) u64);
 
 impl Numbers {
-    fn below(&mut self, bound: u64) -> u64 {
+    pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;

@@ -249,15 +249,7 @@ async fn a_streamed_range_adds_up_to_the_plain_one() {
     ];
     for request in requests {
         let plain = client.kv().range(request.clone()).await.unwrap().into_inner();
-        let mut stream = client.kv().range_stream(request).await.unwrap().into_inner();
-        let mut sum = pb::RangeResponse::default();
-        while let Some(chunk) = stream.message().await.unwrap() {
-            let chunk = chunk.range_response.unwrap();
-            sum.kvs.extend(chunk.kvs);
-            sum.header = chunk.header.or(sum.header);
-            sum.more |= chunk.more;
-            sum.count = sum.count.max(chunk.count);
-        }
+        let (_, sum) = crate::store_beyond::stream(&client, request).await.unwrap();
         assert_eq!(sum, plain);
     }
     let future = pb::RangeRequest { revision: 1000, ..all };

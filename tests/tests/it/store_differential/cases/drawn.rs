@@ -4,22 +4,13 @@
 use kijabi_proto::etcdserverpb::compare::TargetUnion;
 
 use super::*;
+use crate::store_hash::Numbers;
 
 const REQUESTS: usize = 260;
 /// Leases that keys may be put on; the last one is never granted.
 const LEASES: [i64; 3] = [1001, 1002, 1999];
 
-/// A small generator: both members get the same requests on every run.
-struct Numbers(u64);
-
 impl Numbers {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0 % bound
-    }
-
     fn one<T: Clone>(&mut self, of: &[T]) -> T {
         of[self.below(of.len() as u64) as usize].clone()
     }
