@@ -5,6 +5,7 @@ use kijabi_harness::embedded::Cluster;
 use kijabi_harness::poll::eventually;
 
 use crate::raw_call;
+use crate::rejoin::short_log;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_member_takes_writes_and_reads_what_the_others_wrote() {
@@ -71,11 +72,7 @@ async fn a_stopped_leader_is_replaced_and_catches_up_later() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_far_behind_gets_a_snapshot() {
-    let mut cluster = Cluster::start_with(3, |config| {
-        config.snapshot_entries = 50;
-        config.snapshot_catch_up_entries = 10;
-    })
-    .await;
+    let mut cluster = Cluster::start_with(3, short_log).await;
     let lagging = (cluster.leader().await + 1) % 3;
     cluster.stop(lagging).await;
     let writer = cluster.running()[0];

@@ -4,6 +4,7 @@ use kijabi_common::tasks;
 use kijabi_harness::clients::{etcdctl, grpc};
 use kijabi_harness::embedded::{Cluster, config};
 use kijabi_harness::poll::{TIMEOUT, eventually};
+use kijabi_harness::request::span;
 use kijabi_proto::etcdserverpb::kv_client::KvClient;
 use kijabi_proto::etcdserverpb::lease_client::LeaseClient;
 use kijabi_proto::v3electionpb::election_client::ElectionClient;
@@ -50,7 +51,7 @@ impl Clients {
     ) -> tokio::task::JoinHandle<Result<lock::LockResponse, Status>> {
         let mut client = LockClient::new(self.channel.clone());
         let request = lock::LockRequest { name: b"l".as_slice().into(), lease };
-        let before = self.keys("l/").await.len();
+        let before = self.keys().await.len();
         let waiting = tasks::spawn("waiting for a lock", async move {
             client.lock(request).await.map(tonic::Response::into_inner)
         });
@@ -63,20 +64,14 @@ impl Clients {
         LockClient::new(self.channel.clone()).unlock(request).await.unwrap();
     }
 
-    async fn keys(&self, prefix: &str) -> Vec<String> {
-        let mut end = prefix.as_bytes().to_vec();
-        *end.last_mut().unwrap() += 1;
-        let request = pb::RangeRequest {
-            key: prefix.as_bytes().to_vec().into(),
-            range_end: end.into(),
-            ..Default::default()
-        };
+    async fn keys(&self) -> Vec<String> {
+        let request = span("l/", "l0");
         let range = KvClient::new(self.channel.clone()).range(request).await.unwrap().into_inner();
         range.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect()
     }
 
     async fn until(&self, reached: impl Fn(&[String]) -> bool) {
-        eventually("the keys of the lock", async || reached(&self.keys("l/").await)).await;
+        eventually("the keys of the lock", async || reached(&self.keys().await)).await;
     }
 }
 
@@ -113,7 +108,7 @@ async fn waiter_with_a_revoked_lease_does_not_acquire() {
     clients.revoke(2).await;
     let rejected = waiting.await.unwrap().unwrap_err();
     assert_eq!((rejected.code(), rejected.message()), (Code::Unknown, "mutex: session is expired"));
-    assert_eq!(clients.keys("l/").await, ["l/1"]);
+    assert_eq!(clients.keys().await, ["l/1"]);
     let unknown = clients.lock(4242).await.unwrap_err();
     let expected = (Code::Unknown, "etcdserver: requested lease not found");
     assert_eq!((unknown.code(), unknown.message()), expected);
@@ -263,7 +258,7 @@ async fn etcdctl_locks_and_elections_interoperate_with_the_services() {
     clients.unlock(b"l/1").await;
     let output = tokio::time::timeout(TIMEOUT, waiting.wait_with_output()).await.unwrap().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stdout), "held\n");
-    assert!(clients.keys("l/").await.is_empty());
+    assert!(clients.keys().await.is_empty());
 
     let mut observed = ElectionClient::new(clients.channel.clone())
         .observe(election::LeaderRequest { name: b"e".as_slice().into() })

@@ -1,8 +1,6 @@
 //! Membership changes under write load.
 
-use std::time::Duration;
-
-use etcd_client::{Client, GetOptions, MemberAddOptions};
+use etcd_client::{GetOptions, MemberAddOptions};
 use kijabi_common::tasks;
 use kijabi_harness::embedded::Cluster;
 use kijabi_harness::embedded::reconfig::{
@@ -12,6 +10,8 @@ use kijabi_harness::embedded::reconfig::{
 use kijabi_harness::poll::{TIMEOUT, eventually};
 use kijabi_harness::web;
 use kijabi_server::{Config, Member};
+
+use crate::rejoin::assert_rejects_writes;
 
 /// The error of a start that must fail.
 async fn start_error(config: Config) -> String {
@@ -113,10 +113,7 @@ async fn learner_is_promoted_once_it_has_caught_up() {
     }
     // It votes: without it, there is no quorum of two.
     cluster.stop(1).await;
-    let options = etcd_client::ConnectOptions::new().with_timeout(Duration::from_secs(2));
-    let urls = cluster.member(0).client_urls();
-    let mut alone = Client::connect(urls, Some(options)).await.unwrap();
-    assert!(alone.put("c", "d", None).await.is_err());
+    assert_rejects_writes(&cluster, 0).await;
     cluster.restart(1).await;
     cluster.client(0).await.put("c", "d", None).await.unwrap();
     cluster.shutdown().await;

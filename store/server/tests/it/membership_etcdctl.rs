@@ -3,6 +3,7 @@
 
 use kijabi_harness::clients;
 use kijabi_harness::embedded::Cluster;
+use kijabi_harness::embedded::reconfig::add_config;
 use kijabi_harness::poll::{TIMEOUT, eventually};
 use tokio::process::Command;
 
@@ -33,8 +34,7 @@ async fn etcdctl_adds_starts_promotes_updates_and_removes_a_member() {
     let fields: Vec<&str> = list.trim().split(", ").collect();
     assert_eq!(fields[1..4], ["started", "m0", &peer_url], "{list}");
 
-    let mut config = Cluster::prepare(1, |_| {}).configs.remove(0);
-    let url = config.listen_peer_urls[0].clone();
+    let url = add_config(&mut cluster);
     let flag = format!("--peer-urls={url}");
     let added = etcdctl(&endpoints, &["member", "add", "m1", &flag, "--learner"]).await.unwrap();
     assert_eq!(setting(&added, "ETCD_INITIAL_CLUSTER_STATE"), "existing");
@@ -44,12 +44,8 @@ async fn etcdctl_adds_starts_promotes_updates_and_removes_a_member() {
     let list = etcdctl(&endpoints, &["member", "list"]).await.unwrap();
     assert!(list.contains(&format!("{id}, unstarted, , {url}, , true")), "{list}");
 
-    config.name = setting(&added, "ETCD_NAME");
-    config.initial_cluster = setting(&added, "ETCD_INITIAL_CLUSTER");
-    config.initial_cluster_existing = true;
-    config.data_dir = cluster.dir.path().join("m1");
-    cluster.configs.push(config);
-    cluster.members.push(None);
+    cluster.configs[1].name = setting(&added, "ETCD_NAME");
+    cluster.configs[1].initial_cluster = setting(&added, "ETCD_INITIAL_CLUSTER");
     cluster.restart(1).await;
     let status = &["endpoint", "status", "--write-out=json"];
     let learner = etcdctl(&cluster.member(1).client_urls(), status).await.unwrap();

@@ -108,10 +108,7 @@ async fn grown_cluster_keeps_catch_up_entries() {
     };
     let before = snapshots(&cluster).await;
     cluster.stop(2).await;
-    let mut client = cluster.client(0).await;
-    for _ in 0..300 {
-        client.put("k", "v", None).await.unwrap();
-    }
+    crate::rejoin::put_many(&cluster, 0, 300).await;
     cluster.restart(2).await;
     assert_eq!(cluster.leader().await, 0);
     assert_eq!(snapshots(&cluster).await, before, "a few entries were enough");
@@ -135,9 +132,7 @@ async fn member_votes_for_a_candidate_missing_from_its_membership() {
     }
     // The voters are 2, 3 and 4, and 2 has never heard of 4.
     cluster.stop(3).await;
-    let waiting = kijabi_server::Member::start(cluster.configs[2].clone());
-    let restarted = tokio::time::timeout(TIMEOUT, waiting).await.expect("there is a leader");
-    cluster.members[2] = Some(restarted.unwrap());
+    cluster.restart(2).await;
     cluster.client(2).await.put("k", "w", None).await.unwrap();
     assert_eq!(cluster.client(4).await.get("k", None).await.unwrap().kvs()[0].value(), b"w");
     cluster.shutdown().await;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use etcd_client::GetOptions;
-use kijabi_common::{clock, rng, tasks};
+use kijabi_common::{clock, tasks};
 use kijabi_harness::embedded::Cluster;
 use kijabi_harness::embedded::reconfig::add_and_start;
 use kijabi_harness::files::{contents, copy_directory};
@@ -16,6 +16,7 @@ use kijabi_harness::web::{self, metric};
 use kijabi_server::{Config, Member};
 use tokio::time::timeout;
 
+use crate::damage::random_bytes;
 use crate::rejoin::{assert_is_voter, assert_rejects_writes, put_many, short_log};
 
 pub(crate) const KEYS: usize = 120;
@@ -73,9 +74,7 @@ pub(crate) async fn keys(cluster: &Cluster, member: usize) -> Option<usize> {
 pub(crate) async fn put_large(cluster: &mut Cluster, member: usize) {
     let mut client = cluster.client(member).await;
     for number in 0..KEYS {
-        let mut value = vec![0; 6_000];
-        rng::fill(&mut value);
-        client.put(format!("k{number}"), value, None).await.unwrap();
+        client.put(format!("k{number}"), random_bytes(6_000), None).await.unwrap();
     }
     cluster.stop(member).await;
 }

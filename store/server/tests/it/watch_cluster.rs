@@ -140,10 +140,7 @@ async fn proxy(
 
 /// A cluster behind proxies, which partition off the member whose id is sent.
 async fn cluster_with_proxies() -> (Cluster, watch::Sender<u64>) {
-    let mut cluster = Cluster::prepare(3, |config| {
-        config.snapshot_entries = 50;
-        config.snapshot_catch_up_entries = 10;
-    });
+    let mut cluster = Cluster::prepare(3, crate::rejoin::short_log);
     let isolated = watch::Sender::new(0);
     for config in &mut cluster.configs {
         let advertised = config.initial_advertise_peer_urls[0].trim_start_matches("http://");

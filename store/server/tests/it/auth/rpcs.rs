@@ -1,6 +1,6 @@
 //! A sample request for each RPC, and what it requires of its caller.
 
-use kijabi_harness::request;
+use kijabi_harness::request::{self, text};
 use kijabi_proto::{etcdserverpb as pb, v3electionpb, v3lockpb};
 use prost::Message as _;
 
@@ -22,20 +22,16 @@ pub(crate) struct Row {
     pub(crate) message: Vec<u8>,
 }
 
-fn bytes(text: &str) -> bytes::Bytes {
-    bytes::Bytes::copy_from_slice(text.as_bytes())
-}
-
 /// One row for each RPC. `lease` must exist and have a key under `k/`.
 pub(crate) fn rows(lease: i64) -> Vec<Row> {
     let mut rows = Vec::new();
     let mut row = |path: &str, requirement, message: Vec<u8>| {
         rows.push(Row { path: format!("/{path}"), requirement, message });
     };
-    let name = |text: &str| text.to_owned();
-    let range = pb::RangeRequest { key: bytes("k/a"), ..Default::default() };
-    let put = pb::PutRequest { key: bytes("k/a"), prev_kv: true, ..Default::default() };
-    let delete = pb::DeleteRangeRequest { key: bytes("k/x"), ..Default::default() };
+    let name = |name: &str| name.to_owned();
+    let range = request::get("k/a");
+    let put = pb::PutRequest { key: text("k/a"), prev_kv: true, ..Default::default() };
+    let delete = pb::DeleteRangeRequest { key: text("k/x"), ..Default::default() };
     let success = vec![request::op(pb::request_op::Request::RequestPut(put.clone()))];
     let txn = pb::TxnRequest { success, ..Default::default() };
     row("etcdserverpb.KV/Range", Requirement::Keys, range.encode_to_vec());
@@ -86,7 +82,7 @@ pub(crate) fn rows(lease: i64) -> Vec<Row> {
 }
 
 fn auth(row: &mut impl FnMut(&str, Requirement, Vec<u8>)) {
-    let name = |text: &str| text.to_owned();
+    let name = |name: &str| name.to_owned();
     row("etcdserverpb.Auth/AuthStatus", Requirement::Any, Vec::new());
     let login = pb::AuthenticateRequest { name: name("root"), password: name("pw") };
     row("etcdserverpb.Auth/Authenticate", Requirement::Open, login.encode_to_vec());
@@ -120,17 +116,17 @@ fn auth(row: &mut impl FnMut(&str, Requirement, Vec<u8>)) {
 }
 
 fn locks_and_elections(row: &mut impl FnMut(&str, Requirement, Vec<u8>)) {
-    let lock = v3lockpb::LockRequest { name: bytes("k/lock"), lease: 0 };
+    let lock = v3lockpb::LockRequest { name: text("k/lock"), lease: 0 };
     row("v3lockpb.Lock/Lock", Requirement::Keys, lock.encode_to_vec());
-    let unlock = v3lockpb::UnlockRequest { key: bytes("k/lock/1") };
+    let unlock = v3lockpb::UnlockRequest { key: text("k/lock/1") };
     row("v3lockpb.Lock/Unlock", Requirement::Keys, unlock.encode_to_vec());
-    let election = || bytes("k/election");
-    let campaign = v3electionpb::CampaignRequest { name: election(), lease: 0, value: bytes("v") };
+    let election = || text("k/election");
+    let campaign = v3electionpb::CampaignRequest { name: election(), lease: 0, value: text("v") };
     row("v3electionpb.Election/Campaign", Requirement::Keys, campaign.encode_to_vec());
     let leader =
-        v3electionpb::LeaderKey { name: election(), key: bytes("k/election/1"), rev: 1, lease: 1 };
+        v3electionpb::LeaderKey { name: election(), key: text("k/election/1"), rev: 1, lease: 1 };
     let leader = Some(leader);
-    let proclaim = v3electionpb::ProclaimRequest { leader: leader.clone(), value: bytes("v") };
+    let proclaim = v3electionpb::ProclaimRequest { leader: leader.clone(), value: text("v") };
     row("v3electionpb.Election/Proclaim", Requirement::Keys, proclaim.encode_to_vec());
     let leader_request = v3electionpb::LeaderRequest { name: election() };
     row("v3electionpb.Election/Leader", Requirement::Keys, leader_request.encode_to_vec());
