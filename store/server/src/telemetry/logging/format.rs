@@ -136,45 +136,18 @@ fn timestamp(wall_us: u64, zone: &TimeZone) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::io;
-    use std::sync::{Arc, Mutex};
-
-    use tracing_subscriber::fmt::MakeWriter;
-
     use super::*;
-
-    #[derive(Clone, Default)]
-    struct Buffer(Arc<Mutex<Vec<u8>>>);
-
-    impl io::Write for Buffer {
-        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.lock().unwrap().extend(bytes);
-            Ok(bytes.len())
-        }
-
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
-        }
-    }
-
-    impl<'a> MakeWriter<'a> for Buffer {
-        type Writer = Self;
-
-        fn make_writer(&'a self) -> Self {
-            self.clone()
-        }
-    }
 
     /// Formats an event with quotes and newlines.
     fn format_line(layout: LogFormat) -> String {
-        let buffer = Buffer::default();
-        let writer = buffer.clone();
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let writer = log.reopen().unwrap();
         let subscriber =
             tracing_subscriber::fmt().event_format(layout).with_writer(writer).finish();
         tracing::subscriber::with_default(subscriber, || {
             tracing::warn!(count = 3, name = "a\"b\nc", ok = true, "one\ntwo\"");
         });
-        String::from_utf8(buffer.0.lock().unwrap().clone()).unwrap()
+        std::fs::read_to_string(log).unwrap()
     }
 
     #[test]

@@ -9,7 +9,6 @@ mod rpcs;
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
 
 use kijabi_harness::embedded::Cluster;
 use kijabi_harness::files::contents;
@@ -208,12 +207,11 @@ async fn token_is_valid_on_all_members_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn passwords_and_tokens_are_never_logged_or_stored() {
-    let logged = Logged::default();
-    let lines = logged.clone();
+    let log = tempfile::NamedTempFile::new().unwrap();
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter("trace")
         .with_ansi(false)
-        .with_writer(move || lines.clone())
+        .with_writer(log.reopen().unwrap())
         .with_filter_reloading();
     let filter = subscriber.reload_handle();
     tracing::subscriber::set_global_default(subscriber.finish()).unwrap();
@@ -233,7 +231,7 @@ async fn passwords_and_tokens_are_never_logged_or_stored() {
 
     let (secret, _) = token.split_once('.').unwrap();
     let mut outputs = vec![
-        ("the log".to_owned(), logged.0.lock().unwrap().clone()),
+        ("the log".to_owned(), std::fs::read(&log).unwrap()),
         ("the metrics".to_owned(), metrics.into_bytes()),
         ("Debug".to_owned(), debug.into_bytes()),
     ];
@@ -268,19 +266,4 @@ fn debug_texts(token: &str) -> String {
     };
     let row = kijabi_proto::authpb::User { password: password.into(), ..Default::default() };
     format!("{login:?} {response:?} {user:?} {change:?} {row:?}")
-}
-
-/// Log lines in memory.
-#[derive(Clone, Default)]
-struct Logged(Arc<Mutex<Vec<u8>>>);
-
-impl std::io::Write for Logged {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.0.lock().unwrap().extend_from_slice(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
 }
