@@ -17,6 +17,18 @@ pub(crate) fn time(second: i64) -> Value {
     json!(at(second).to_string())
 }
 
+/// The typed object that `value` describes.
+pub(crate) fn from<T: serde::de::DeserializeOwned>(value: Value) -> T {
+    serde_json::from_value(value).unwrap()
+}
+
+/// Sets the fields of `object` that `fields` has, each as a whole.
+pub(crate) fn set_fields(object: &mut Value, fields: &Value) {
+    for (name, value) in fields.as_object().unwrap() {
+        object[name] = value.clone();
+    }
+}
+
 /// A pod `pod-<uid>`. `extra`: node, phase, ready (since), cost, restarts, created, labels, deleted,
 /// owner (uid of its ReplicaSet), ip.
 pub(crate) fn pod(uid: &str, extra: Value) -> Arc<PodView> {

@@ -127,10 +127,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-
-    fn from<T: serde::de::DeserializeOwned>(value: Value) -> T {
-        serde_json::from_value(value).unwrap()
-    }
+    use crate::testing::from;
 
     fn use_of(volume: &str, mode: &str) -> Use {
         Use {

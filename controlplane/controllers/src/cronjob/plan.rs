@@ -211,6 +211,7 @@ pub(crate) fn record_started(status: &mut CronJobStatus, job: &Job, due: Timesta
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::set_fields;
     use serde_json::{Value, json};
 
     fn at(text: &str) -> Timestamp {
@@ -220,9 +221,7 @@ mod tests {
     fn cron(spec: Value, last: Option<&str>) -> CronJob {
         let mut full = json!({"schedule": "0 * * * *", "timeZone": "UTC",
             "jobTemplate": {"spec": {"template": {}}}});
-        for (key, value) in spec.as_object().unwrap() {
-            full[key] = value.clone();
-        }
+        set_fields(&mut full, &spec);
         let last = last.map(|last| at(last).to_string());
         serde_json::from_value(json!({
             "metadata": {"name": "tick", "namespace": "default", "uid": "c",

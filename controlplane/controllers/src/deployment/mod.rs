@@ -116,13 +116,12 @@ fn deployments_for_set(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::set_fields;
     use serde_json::{Value, json};
 
     fn set(extra: Value) -> Option<Arc<ReplicaSet>> {
         let mut meta = json!({"namespace": "default", "name": "web-1", "labels": {"app": "web"}});
-        for (key, part) in extra.as_object().unwrap() {
-            meta[key] = part.clone();
-        }
+        set_fields(&mut meta, &extra);
         serde_json::from_value(json!({ "metadata": meta })).ok()
     }
 

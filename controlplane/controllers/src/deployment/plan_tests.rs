@@ -10,6 +10,7 @@ use super::plan::{RolloutStep, plan};
 use super::revision::{REVISION, REVISION_HISTORY};
 use super::set::Set;
 use super::status;
+use crate::testing::set_fields;
 
 /// A deployment, its sets, and pods that come up (or not) as the sets ask for them.
 #[derive(Clone)]
@@ -36,9 +37,7 @@ impl World {
             "status": {}}))
         .unwrap();
         let mut whole = serde_json::to_value(&deployment).unwrap();
-        for (key, value) in spec.as_object().unwrap() {
-            whole["spec"][key] = value.clone();
-        }
+        set_fields(&mut whole["spec"], &spec);
         deployment = serde_json::from_value(whole).unwrap();
         let mut world = Self {
             deployment,

@@ -144,15 +144,13 @@ fn subset(ports: Ports, mut addresses: Addresses) -> EndpointSubset {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::pod;
+    use crate::testing::{pod, set_fields};
     use serde_json::{Value, json};
 
     fn service(extra: Value) -> Service {
         let mut value = json!({"metadata": {"name": "web", "namespace": "default", "labels": {"team": "a"}},
             "spec": {"clusterIP": "10.0.0.1", "selector": {"app": "web"}, "ports": [{"name": "http", "port": 80, "targetPort": 8080}]}});
-        for (key, part) in extra.as_object().unwrap() {
-            value["spec"][key] = part.clone();
-        }
+        set_fields(&mut value["spec"], &extra);
         serde_json::from_value(value).unwrap()
     }
 

@@ -299,7 +299,7 @@ fn slice_of(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::pod;
+    use crate::testing::{pod, set_fields};
     use serde_json::{Value, json};
 
     fn service() -> Service {
@@ -311,9 +311,7 @@ mod tests {
 
     fn running(number: usize, extra: Value) -> Arc<PodView> {
         let mut value = json!({"node": "n", "phase": "Running", "ready": 1, "ip": format!("172.16.{}.{}", number / 250, number % 250 + 1)});
-        for (key, part) in extra.as_object().unwrap() {
-            value[key] = part.clone();
-        }
+        set_fields(&mut value, &extra);
         pod(&format!("u{number:04}"), value)
     }
 

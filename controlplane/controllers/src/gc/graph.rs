@@ -277,7 +277,7 @@ impl Graph {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::time;
+    use crate::testing::{set_fields, time};
     use serde_json::{Value, json};
 
     fn put(graph: &mut Graph, uid: &str, owners: &[&str], extra: Value) -> String {
@@ -287,9 +287,7 @@ mod tests {
             .collect();
         let mut meta =
             json!({"namespace": "default", "name": uid, "uid": uid, "ownerReferences": owners});
-        for (key, part) in extra.as_object().unwrap() {
-            meta[key] = part.clone();
-        }
+        set_fields(&mut meta, &extra);
         let identity = Identity {
             api_version: "v1".into(),
             kind: "K".into(),

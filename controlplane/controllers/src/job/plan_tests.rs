@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::job::pod::{has_finalizer, index_of, new_pod};
-use crate::testing::{at, time};
+use crate::testing::{at, set_fields, time};
 
 /// A cluster with one Job, whose pods end at once as `ends` says: by their number and index.
 struct World {
@@ -20,9 +20,7 @@ impl World {
     fn new(spec: Value, ends: fn(usize, Option<i32>) -> &'static str) -> Self {
         let mut full = json!({"parallelism": 1, "backoffLimit": 6,
             "template": {"spec": {"containers": [], "restartPolicy": "Never"}}});
-        for (key, value) in spec.as_object().unwrap() {
-            full[key] = value.clone();
-        }
+        set_fields(&mut full, &spec);
         let metadata = json!({"name": "pi", "namespace": "default", "uid": "j"});
         let job = serde_json::from_value(json!({"metadata": metadata, "spec": full})).unwrap();
         Self { job, pods: Vec::new(), second: 100, made: 0, events: Vec::new(), ends }

@@ -130,10 +130,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-
-    fn from<T: serde::de::DeserializeOwned>(value: Value) -> T {
-        serde_json::from_value(value).unwrap()
-    }
+    use crate::testing::{from, set_fields};
 
     #[test]
     fn a_claim_gets_a_folder_of_its_node_or_the_reason() {
@@ -147,9 +144,7 @@ mod tests {
         let claim = |extra: Value| -> PersistentVolumeClaim {
             let mut spec = json!({"accessModes": ["ReadWriteOnce"],
                 "resources": {"requests": {"storage": "1Gi"}}});
-            for (key, value) in extra.as_object().unwrap() {
-                spec[key] = value.clone();
-            }
+            set_fields(&mut spec, &extra);
             from(json!({"metadata": {"namespace": "n", "name": "c", "uid": "u"}, "spec": spec}))
         };
         let made = volume(&claim(json!({})), &class, Some(&ready)).unwrap();

@@ -4,13 +4,12 @@ use kijabi_client::volumes::with_claim;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::testing::set_fields;
 
 fn claim(name: &str, spec: &Value, notes: &Value) -> PersistentVolumeClaim {
     let mut full = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "s",
         "resources": {"requests": {"storage": "1Gi"}}});
-    for (key, value) in spec.as_object().unwrap() {
-        full[key] = value.clone();
-    }
+    set_fields(&mut full, &spec);
     serde_json::from_value(json!({"spec": full, "status": {"phase": "Pending"},
         "metadata": {"namespace": "n", "name": name, "uid": format!("uid-{name}"), "annotations": notes}}))
     .unwrap()

@@ -145,7 +145,7 @@ pub(crate) fn requeue_after(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{at, pod};
+    use crate::testing::{at, pod, set_fields};
     use serde_json::{Value, json};
 
     fn set(replicas: i32, extra: Value) -> ReplicaSet {
@@ -153,9 +153,7 @@ mod tests {
             "metadata": {"name": "web", "namespace": "default", "uid": "rs", "generation": 4},
             "spec": {"replicas": replicas, "selector": {"matchLabels": {"app": "web"}},
                 "template": {"metadata": {"labels": {"app": "web", "pod-template-hash": "h"}}}}});
-        for (key, part) in extra.as_object().unwrap() {
-            value["spec"][key] = part.clone();
-        }
+        set_fields(&mut value["spec"], &extra);
         serde_json::from_value(value).unwrap()
     }
 

@@ -5,14 +5,12 @@ use serde_json::{Value, json};
 use super::*;
 use crate::statefulset::identity::new_pod;
 use crate::statefulset::status::status;
-use crate::testing::{at, time};
+use crate::testing::{at, set_fields, time};
 
 fn set(spec: Value) -> StatefulSet {
     let mut full = json!({"selector": {"matchLabels": {"app": "db"}}, "serviceName": "db",
         "template": {"metadata": {"labels": {"app": "db"}}, "spec": {"containers": []}}});
-    for (key, value) in spec.as_object().unwrap() {
-        full[key] = value.clone();
-    }
+    set_fields(&mut full, &spec);
     serde_json::from_value(json!({
         "metadata": {"name": "db", "namespace": "default", "uid": "s", "generation": 1},
         "spec": full}))
