@@ -16,4 +16,6 @@ pub mod policy;
 mod show;
 pub mod strategy;
 mod table;
+#[cfg(test)]
+mod testing;
 mod update;

@@ -240,10 +240,7 @@ impl Strategy for CsiStorageCapacity {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn shown(errors: &[FieldError]) -> Vec<String> {
-        errors.iter().map(ToString::to_string).collect()
-    }
+    use crate::testing::shown;
 
     #[test]
     fn drivers() {

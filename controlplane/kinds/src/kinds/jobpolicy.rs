@@ -302,14 +302,13 @@ pub(super) fn indexes(text: &str, completions: i64) -> Result<i64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::set_fields;
 
     #[track_caller]
     fn assert_errors(spec: Value, expected: &[&str]) {
         let mut full = json!({"completionMode": "Indexed", "completions": 5, "parallelism": 1,
             "template": {"spec": {"containers": [{"name": "c"}]}}});
-        for (key, value) in spec.as_object().unwrap() {
-            full[key] = value.clone();
-        }
+        set_fields(&mut full, &spec);
         let errors: Vec<String> = policies(&full, "s").iter().map(ToString::to_string).collect();
         assert_eq!(errors, expected, "{spec}");
     }

@@ -350,13 +350,12 @@ fn validate_resource(name: &str, path: &str) -> Vec<FieldError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::set_fields;
 
     fn claim(spec: Value, status: Value) -> Value {
         let mut object = json!({"metadata": {"name": "c"}, "status": status, "spec": {
             "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}}});
-        for (key, value) in spec.as_object().unwrap() {
-            object["spec"][key] = value.clone();
-        }
+        set_fields(&mut object["spec"], &spec);
         PersistentVolumeClaim.default(&mut object);
         object
     }

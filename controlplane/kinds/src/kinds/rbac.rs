@@ -208,10 +208,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-
-    fn shown(errors: &[FieldError]) -> Vec<String> {
-        errors.iter().map(ToString::to_string).collect()
-    }
+    use crate::testing::shown;
 
     #[test]
     fn rules_are_about_resources_or_urls() {

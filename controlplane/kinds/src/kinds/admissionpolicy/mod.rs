@@ -164,6 +164,7 @@ impl Strategy for AdmissionPolicyBinding {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::set_fields;
 
     const POLICY: AdmissionPolicy = AdmissionPolicy { is_mutating: false };
     const BINDING: AdmissionPolicyBinding = AdmissionPolicyBinding { is_mutating: false };
@@ -175,9 +176,7 @@ mod tests {
             "variables": [{"name": "few", "expression": "object.spec.replicas < 5"}],
             "validations": [{"expression": "variables.few"}],
         });
-        for (field, value) in change.as_object().unwrap() {
-            spec[field] = value.clone();
-        }
+        set_fields(&mut spec, &change);
         let mut object = json!({"metadata": {"name": "p.example.com"}, "spec": spec});
         POLICY.default(&mut object);
         object

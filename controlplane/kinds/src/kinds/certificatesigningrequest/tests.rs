@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use rcgen::{CertificateParams, KeyPair};
 
 use super::*;
+use crate::testing::shown;
 
 const KIND: CertificateSigningRequest = CertificateSigningRequest;
 
@@ -14,10 +15,6 @@ fn request() -> Value {
     json!({"metadata": {"name": "r"}, "spec": {
         "request": STANDARD.encode(request.pem().unwrap()),
         "signerName": "example.com/any", "usages": ["client auth"]}})
-}
-
-fn texts(errors: &[FieldError]) -> Vec<String> {
-    errors.iter().map(ToString::to_string).collect()
 }
 
 fn with(mut object: Value, status: Value) -> Value {
@@ -31,12 +28,12 @@ fn decided(kind: &str) -> Value {
 
 #[test]
 fn a_bad_request_gets_all_that_is_wrong_with_it() {
-    assert_eq!(texts(&KIND.validate_create(&request())), Vec::<String>::new());
+    assert_eq!(shown(&KIND.validate_create(&request())), Vec::<String>::new());
     let mut bad = request();
     bad["spec"]["usages"] = json!(["client auth", "fun", "client auth"]);
     bad["spec"]["signerName"] = "Example/any".into();
     bad["spec"]["expirationSeconds"] = 599.into();
-    let got = texts(&KIND.validate_create(&bad));
+    let got = shown(&KIND.validate_create(&bad));
     assert!(
         got[0].starts_with(r#"spec.usages[1]: Unsupported value: "fun": supported values: "any","#)
     );
@@ -65,7 +62,7 @@ fn a_bad_request_gets_all_that_is_wrong_with_it() {
     ] {
         let mut bad = request();
         bad["spec"]["signerName"] = signer.into();
-        assert_eq!(texts(&KIND.validate_create(&bad)), [text]);
+        assert_eq!(shown(&KIND.validate_create(&bad)), [text]);
     }
 }
 
@@ -91,7 +88,7 @@ fn only_the_approval_subresource_can_approve() {
     let mut object = wished.clone();
     KIND.prepare_status_update(&mut object, &old);
     assert_eq!(
-        texts(&KIND.validate_status_update(&object, &old)),
+        shown(&KIND.validate_status_update(&object, &old)),
         [r#"status.conditions: Forbidden: updates may not add a condition of type "Approved""#]
     );
 
@@ -99,7 +96,7 @@ fn only_the_approval_subresource_can_approve() {
     object["spec"]["signerName"] = "example.com/other".into();
     prepare_approval(&mut object, &old);
     assert_eq!(object["spec"], old["spec"]);
-    assert_eq!(texts(&validate_approval(&object, &old)), Vec::<String>::new());
+    assert_eq!(shown(&validate_approval(&object, &old)), Vec::<String>::new());
 }
 
 #[test]
@@ -121,7 +118,7 @@ fn an_approval_cannot_be_removed_or_reversed() {
     ] {
         let mut object = with(approved.clone(), status);
         prepare_approval(&mut object, &approved);
-        assert_eq!(texts(&validate_approval(&object, &approved)), [text]);
+        assert_eq!(shown(&validate_approval(&object, &approved)), [text]);
     }
 }
 
@@ -132,19 +129,19 @@ fn a_certificate_is_set_once_and_through_the_status() {
     let issued = |text: &str| json!({"certificate": STANDARD.encode(text)});
     let old = request();
     let new = with(old.clone(), issued(&pem));
-    assert_eq!(texts(&KIND.validate_status_update(&new, &old)), Vec::<String>::new());
+    assert_eq!(shown(&KIND.validate_status_update(&new, &old)), Vec::<String>::new());
     assert_eq!(
-        texts(&KIND.validate_status_update(&with(old.clone(), issued(&pem.repeat(2))), &new)),
+        shown(&KIND.validate_status_update(&with(old.clone(), issued(&pem.repeat(2))), &new)),
         ["status.certificate: Forbidden: updates may not modify existing certificate content"]
     );
     assert_eq!(
-        texts(&KIND.validate_status_update(&with(old.clone(), issued("x")), &old)),
+        shown(&KIND.validate_status_update(&with(old.clone(), issued("x")), &old)),
         [
             r#"status.certificate: Invalid value: "<certificate data>": must contain at least one CERTIFICATE PEM block"#
         ]
     );
     assert_eq!(
-        texts(&validate_approval(&new, &old)),
+        shown(&validate_approval(&new, &old)),
         ["status.certificate: Forbidden: updates may not set certificate content"]
     );
 }

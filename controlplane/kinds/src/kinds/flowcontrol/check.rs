@@ -357,10 +357,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-
-    fn shown(errors: Vec<FieldError>) -> Vec<String> {
-        errors.iter().map(ToString::to_string).collect()
-    }
+    use crate::testing::shown;
 
     #[test]
     fn schemas_say_whose_requests_they_are_for() {
@@ -371,7 +368,7 @@ mod tests {
             "nonResourceRules": [{"verbs": ["say"], "nonResourceURLs": ["x", "/a/*"]}]});
         let wrong = schema(json!({"matchingPrecedence": 1, "rules": [rule]}));
         assert_eq!(
-            shown(flow_schema(&wrong)),
+            shown(&flow_schema(&wrong)),
             [
                 "spec.matchingPrecedence: Invalid value: 1: only the schema named 'exempt' may have matchingPrecedence 1",
                 "spec.priorityLevelConfiguration.name: Required value: must reference a priority level",
@@ -391,21 +388,21 @@ mod tests {
         let queuing = json!({"queues": 128, "handSize": 15, "queueLengthLimit": 0});
         let limited = json!({"limitResponse": {"type": "Queue", "queuing": queuing}});
         assert_eq!(
-            shown(priority_level(&level("x", json!({"type": "Limited", "limited": limited})))),
+            shown(&priority_level(&level("x", json!({"type": "Limited", "limited": limited})))),
             [
                 "spec.limited.limitResponse.queuing.queueLengthLimit: Invalid value: 0: must be positive",
                 "spec.limited.limitResponse.queuing.handSize: Invalid value: 15: required entropy bits of deckSize 128 and handSize 15 should not be greater than 60",
             ]
         );
         assert_eq!(
-            shown(priority_level(&level("x", json!({"type": "Exempt"})))),
+            shown(&priority_level(&level("x", json!({"type": "Exempt"})))),
             [
                 "spec.type: Invalid value: \"Exempt\": must be 'Exempt' if and only if `name` is 'exempt'"
             ]
         );
         let mut all = level("catch-all", defaults::mandatory_levels()[0]["spec"].clone());
         all["spec"]["limited"]["nominalConcurrencyShares"] = 7.into();
-        let errors = shown(priority_level(&all));
+        let errors = shown(&priority_level(&all));
         assert!(
             errors[0].ends_with("spec of 'catch-all' must equal the fixed value"),
             "{errors:?}"

@@ -199,19 +199,14 @@ fn same_node_affinity(new: &Value, old: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{set_fields, shown};
 
     fn volume(spec: Value) -> Value {
         let mut object = json!({"metadata": {"name": "v"}, "spec": {
             "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}}});
-        for (key, value) in spec.as_object().unwrap() {
-            object["spec"][key] = value.clone();
-        }
+        set_fields(&mut object["spec"], &spec);
         PersistentVolume.default(&mut object);
         object
-    }
-
-    fn shown(errors: &[FieldError]) -> Vec<String> {
-        errors.iter().map(ToString::to_string).collect()
     }
 
     #[test]

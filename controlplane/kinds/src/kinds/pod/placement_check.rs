@@ -268,10 +268,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-
-    fn shown(errors: &[FieldError]) -> Vec<String> {
-        errors.iter().map(ToString::to_string).collect()
-    }
+    use crate::testing::shown;
 
     #[test]
     fn bad_tolerations() {
