@@ -32,10 +32,7 @@ async fn a_move_waits_for_every_member_and_loses_nothing() {
     .await;
     assert_eq!(new.commit(token, true).await, only_the_hung);
     etcd[2].kill();
-    eventually("it commits", async || {
-        new.commit(token, false).await.unwrap().is_empty().then_some(())
-    })
-    .await;
+    eventually("it commits", async || new.commit(token, false).await.unwrap().is_empty()).await;
     assert_continues(new.url(0), &written, leases).await;
 
     Member::start_all(&mut etcd);
@@ -55,10 +52,7 @@ async fn no_renewal_at_a_stopping_etcd_comes_after_the_promotion() {
     let mut new = Cluster::standby(1, &etcd.url).await;
     let token = new.fence_source().await;
     etcd.signal("TERM");
-    eventually("it commits", async || {
-        new.commit(token, true).await.unwrap().is_empty().then_some(())
-    })
-    .await;
+    eventually("it commits", async || new.commit(token, true).await.unwrap().is_empty()).await;
     let is_renewed =
         keeper.keep_alive().await.is_ok() && matches!(renewals.message().await, Ok(Some(_)));
     assert!(!is_renewed);
@@ -153,10 +147,7 @@ async fn a_fence_that_checks_no_rights_needs_a_stop_command() {
     let token = new.send(request).await.unwrap().record.unwrap().promotion.unwrap().token;
     assert_eq!(anybody.user_add("late", PASSWORD, None).await.is_ok(), is_weak);
     drop(etcd);
-    eventually("it commits", async || {
-        new.commit(token, true).await.unwrap().is_empty().then_some(())
-    })
-    .await;
+    eventually("it commits", async || new.commit(token, true).await.unwrap().is_empty()).await;
     assert!(log_in(new.url(0), "late", PASSWORD).await.is_none());
     new.stop().await;
 }
@@ -210,10 +201,7 @@ async fn an_etcd_that_stopped_unwatched_has_to_show_its_alarm_again() {
         }
         let (token, kept) = (new.fence_source().await, dump(&etcd.url).await);
         etcd.kill();
-        eventually("it commits", async || {
-            new.commit(token, true).await.unwrap().is_empty().then_some(())
-        })
-        .await;
+        eventually("it commits", async || new.commit(token, true).await.unwrap().is_empty()).await;
         assert_eq!(dump(new.url(0)).await, kept);
         new.stop().await;
     }

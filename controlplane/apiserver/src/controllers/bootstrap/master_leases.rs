@@ -84,6 +84,8 @@ impl MasterLeases {
 
 #[cfg(test)]
 mod tests {
+    use kijabi_harness::poll::eventually;
+
     use super::*;
     use crate::testing::{connect, start_etcd};
 
@@ -104,9 +106,7 @@ mod tests {
         let key = Key::object(PREFIX, "", "192.0.2.3").unwrap();
         client.create(&key, value.to_string().into_bytes(), lease).await.unwrap();
         assert_eq!(one.renew().await.unwrap(), [address(1), address(3)].into());
-        while one.renew().await.unwrap().contains(&address(3)) {
-            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-        }
+        eventually("it expires", async || !one.renew().await.unwrap().contains(&address(3))).await;
         // After a restart it finds its own key.
         assert_eq!(server(1).renew().await.unwrap(), [address(1)].into());
     }
