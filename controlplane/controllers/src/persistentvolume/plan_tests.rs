@@ -9,7 +9,7 @@ use crate::testing::set_fields;
 fn claim(name: &str, spec: &Value, notes: &Value) -> PersistentVolumeClaim {
     let mut full = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "s",
         "resources": {"requests": {"storage": "1Gi"}}});
-    set_fields(&mut full, &spec);
+    set_fields(&mut full, spec);
     serde_json::from_value(json!({"spec": full, "status": {"phase": "Pending"},
         "metadata": {"namespace": "n", "name": name, "uid": format!("uid-{name}"), "annotations": notes}}))
     .unwrap()

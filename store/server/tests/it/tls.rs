@@ -137,11 +137,7 @@ async fn versions_and_suites_are_those_of_the_settings() {
         client_hello([3, 3], &[[0xc0, 0x2b]]),
     ] {
         let response = raw(address, &hello).await;
-        assert_eq!(
-            response.as_bytes().first(),
-            Some(&21),
-            "an alert and no handshake: {response:?}"
-        );
+        assert!(response.starts_with('\x15'), "an alert and no handshake: {response:?}");
     }
     member.shutdown().await;
 

@@ -176,7 +176,7 @@ mod tests {
             "variables": [{"name": "few", "expression": "object.spec.replicas < 5"}],
             "validations": [{"expression": "variables.few"}],
         });
-        set_fields(&mut spec, &change);
+        set_fields(&mut spec, change);
         let mut object = json!({"metadata": {"name": "p.example.com"}, "spec": spec});
         POLICY.default(&mut object);
         object
