@@ -124,7 +124,7 @@ pub(super) fn status_entry(volume: &PersistentVolume) -> Option<AttachedVolume> 
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
     use crate::testing::from;
