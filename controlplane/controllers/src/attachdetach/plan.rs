@@ -124,13 +124,10 @@ pub(super) fn status_entry(volume: &PersistentVolume) -> Option<AttachedVolume> 
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
-
-    fn from<T: serde::de::DeserializeOwned>(value: Value) -> T {
-        serde_json::from_value(value).unwrap()
-    }
+    use crate::testing::from;
 
     fn use_of(volume: &str, mode: &str) -> Use {
         Use {
