@@ -184,7 +184,7 @@ fn a_run_fails_if_it_needs_more_disk_than_the_previous_release() {
 fn a_load_that_fails_is_ranked_first_and_the_others_go_on() {
     let out = tempfile::tempdir().unwrap();
     let (program, report) =
-        (store_with(out.path(), "--max-txn-ops=1"), out.path().join("report.md"));
+        (store_with(out.path(), "", "--max-txn-ops=1"), out.path().join("report.md"));
     let mut command = loads(out.path(), "--members=1 --loads=delete --loads=MB");
     let output = process::run(command.arg("--program").arg(program).arg("--markdown").arg(&report));
     assert_eq!(output.status.code(), Some(1));
