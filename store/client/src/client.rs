@@ -1,4 +1,4 @@
-//! Chooses the member to ask: it passes over those that hang, and learns of those that have joined.
+//! Chooses the member to ask: it passes over those that hang, and turns to those that have joined.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,6 @@ use crate::error::{Error, Failures};
 use crate::flags::StoreFlags;
 use crate::link::Link;
 use crate::transport::Transport;
-use crate::urls;
 
 /// How long an endpoint has to itself. Asking all at once would cost each member a password check.
 const HEAD_START: Duration = Duration::from_millis(250);
@@ -27,20 +26,17 @@ const HEAD_START: Duration = Duration::from_millis(250);
 const ELECTION_POLL: Duration = Duration::from_millis(200);
 /// How long a member that is about to be removed has to show that it is alive.
 const ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two readings of the members, by a client that keeps running.
-const LEARN_INTERVAL: Duration = Duration::from_secs(2);
-const VOTER_URLS_MAX: usize = 256;
 
 /// A store's endpoints and the credentials for them. Clones share what they learn.
 #[derive(Clone, Debug)]
 pub struct Client {
     flags: StoreFlags,
-    known: Arc<Mutex<Known>>,
+    pub(crate) known: Arc<Mutex<Known>>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    voters: Voters,
+pub(crate) struct Known {
+    pub(crate) voters: Voters,
     /// A caller chooses again when a member has failed it, so that one's turn comes last.
     chosen: Option<String>,
 }
@@ -80,15 +76,17 @@ impl Client {
 
     /// Connects to one member, and logs in if the store has auth.
     pub async fn connect(&self, endpoint: &str) -> Result<Connection, Error> {
+        self.dial(endpoint).await?.logged_in().await
+    }
+
+    pub(crate) async fn dial(&self, endpoint: &str) -> Result<Connection, Error> {
         let flags = &self.flags;
         let user = flags.login()?;
         let url = flags.url(endpoint);
         let link = Link::new(&url, &flags.tls()?, flags.dial_timeout(), "kijabi");
         let link = link.map_err(|error| Error::Settings(format!("{url}: {error}")))?;
         let transport = Transport::new(link.connected().await?, user);
-        let member = Connection { url, transport, timeout: flags.call_timeout() };
-        member.within(member.timeout, member.transport.log_in(None)).await?;
-        Ok(member)
+        Ok(Connection { url, transport, timeout: flags.call_timeout() })
     }
 
     /// The only endpoint, whatever its state. Of several, a voter that has a leader.
@@ -142,6 +140,13 @@ impl Client {
         let Voters { cluster_id, urls: mut learned, endpoints } = self.voters();
         learned.retain(|url| endpoints == named && !named.contains(url));
         for (mut urls, learned_in) in [(named, None), (learned, Some(cluster_id))] {
+            if learned_in.is_some()
+                && !urls.is_empty()
+                && let Some(error) = self.changed_endpoint().await
+            {
+                failures.push(error.into());
+                break;
+            }
             let chosen = self.known.lock().chosen.clone();
             if let Some(at) = urls.iter().position(|url| Some(url) == chosen.as_ref()) {
                 urls.rotate_left(at + 1);
@@ -176,14 +181,10 @@ impl Client {
         E: From<Error>,
         F: Future<Output = Result<T, E>>,
     {
-        if learned_in.is_some() && !self.may_log_in(&url).await {
-            return Err(Error::failed(&url, "it is not as safe as the endpoints").into());
-        }
-        let member = self.connect(&url).await?;
-        // Another store may have got the address since.
-        if learned_in.is_some() && learned_in != Some(member.cluster_id().await?) {
-            return Err(Error::failed(&url, "it is no longer a member of this store").into());
-        }
+        let member = match learned_in {
+            Some(cluster_id) => self.connect_advertised(&url, cluster_id).await?,
+            None => self.connect(&url).await?,
+        };
         let found = check(member).await?;
         self.known.lock().chosen = Some(url);
         Ok(found)
@@ -194,84 +195,11 @@ impl Client {
         self.known.lock().chosen = None;
     }
 
-    /// What it has learned or recalled, for a caller that keeps it across restarts.
-    pub fn voters(&self) -> Voters {
-        self.known.lock().voters.clone()
-    }
-
-    /// Takes over what an earlier client of the same endpoints has learned. An operator who gives
-    /// other endpoints may mean another store.
-    pub fn recall(&self, voters: Voters) {
-        if voters.endpoints == self.urls() {
-            self.known.lock().voters = voters;
-        }
-    }
-
-    /// Reads the store's members from `member`, so that a later choice finds their replacements too.
-    pub async fn learn(&self, member: &Connection) -> Result<Voters, Error> {
-        let list = member.member_list(true).await?;
-        let pb::ResponseHeader { cluster_id, member_id, .. } = list.header.unwrap_or_default();
-        let mut urls: Vec<String> = Vec::new();
-        let mut own: Vec<String> = Vec::new();
-        for listed in list.members {
-            if listed.id == member_id {
-                own.clone_from(&listed.client_ur_ls);
-            }
-            if !listed.is_learner {
-                urls.extend(listed.client_ur_ls);
-            }
-        }
-        // Here such a URL would mean another machine than there.
-        if urls.iter().any(|url| urls::names_no_machine(url)) && !urls::is_local(&member.url).await
-        {
-            urls.retain(|url| !urls::names_no_machine(url));
-        }
-        urls.sort();
-        urls.dedup();
-        urls.truncate(VOTER_URLS_MAX);
-        let known = self.voters();
-        if known.cluster_id == cluster_id && known.urls == urls {
-            return Ok(known);
-        }
-        // It is not judged again, because a member that is being removed no longer lists itself.
-        let mut is_direct = !known.endpoints.is_empty();
-        for url in own {
-            is_direct = is_direct || urls::is_direct(&member.url, &url).await;
-        }
-        // A balancer does the choosing, and its operator may mean it to be the only way in.
-        let endpoints = if is_direct { self.urls() } else { Vec::new() };
-        let voters = Voters { cluster_id, urls, endpoints };
-        self.known.lock().voters = voters.clone();
-        Ok(voters)
-    }
-
-    /// Repeats [`Self::learn`] for ever. The caller's own calls notice a member that fails.
-    pub async fn keep_learning(&self, member: &Connection) -> std::convert::Infallible {
-        let mut ticks = clock::every(LEARN_INTERVAL);
-        loop {
-            ticks.tick().await;
-            let _ = self.learn(member).await;
-        }
-    }
-
-    /// Whether the credentials may go to a URL that the store advertises.
-    pub async fn may_log_in(&self, advertised: &str) -> bool {
-        for endpoint in self.urls() {
-            if urls::is_as_safe(advertised, &endpoint).await {
-                return true;
-            }
-        }
-        false
-    }
-
     /// Whether the member answers on one of its client URLs.
     pub async fn is_alive(&self, member: &pb::Member) -> bool {
         let answers = |url: String| async move {
-            let asking = async {
-                let client =
-                    if self.may_log_in(&url).await { self.clone() } else { self.anonymous() };
-                client.connect(&url).await?.member_id().await
-            };
+            // No password goes to an address that another store may have got.
+            let asking = async { self.anonymous().connect(&url).await?.member_id().await };
             match tokio::time::timeout(ALIVE_TIMEOUT, asking).await {
                 Ok(Ok(id)) => id == member.id,
                 // What refuses to give its id may well be the member.

@@ -23,6 +23,11 @@ pub struct Connection {
 }
 
 impl Connection {
+    pub(crate) async fn logged_in(self) -> Result<Self, Error> {
+        self.within(self.timeout, self.transport.log_in(None)).await?;
+        Ok(self)
+    }
+
     /// The channel for a generated client, whose calls are awaited with [`Self::call`].
     pub fn channel(&self) -> Transport {
         self.transport.clone()

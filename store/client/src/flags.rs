@@ -91,6 +91,9 @@ impl StoreFlags {
             (None, None, Some(_)) => refuse("--password-file needs --user"),
             (_, Some(_), Some(_)) => refuse("give either --password or --password-file"),
             (Some(name), Some(password), None) => Ok(Some((name, given(password)))),
+            (Some(user), None, Some(_)) if user.contains(':') => {
+                refuse("with --password-file, give --user or ETCDCTL_USER as a name alone")
+            }
             (Some(name), None, Some(file)) => Ok(Some((name, Password::File(file.clone())))),
             (Some(user), None, None) => match user.split_once(':') {
                 Some((name, password)) => Ok(Some((name, given(password)))),

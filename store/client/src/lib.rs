@@ -10,6 +10,7 @@ mod dial;
 mod error;
 mod flags;
 mod follow;
+mod learning;
 mod link;
 mod position;
 mod transport;

@@ -7,9 +7,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
+use futures::{StreamExt as _, stream};
 use http::request::Parts;
 use http::{HeaderValue, Request, Response};
-use http_body_util::{BodyExt as _, Full};
+use http_body_util::{BodyExt as _, BodyStream, Full, StreamBody};
+use hyper::body::Frame;
 use kijabi_proto::EtcdError;
 use kijabi_proto::etcdserverpb::AuthenticateRequest;
 use kijabi_proto::etcdserverpb::auth_client::AuthClient;
@@ -90,11 +92,15 @@ impl Transport {
         let message = Full::new(body.collect().await?.to_bytes());
         let response =
             self.attempt(head.clone(), Body::new(message.clone()), token.clone()).await?;
-        // A refusal comes before any message, so its status is among the headers.
-        let is_refused = Status::from_header_map(response.headers())
-            .is_some_and(|status| LOGIN_NEEDED.iter().any(|it| it.is_in(status.message())));
-        if !is_refused {
-            return Ok(response);
+        // A refusal comes before any message: among the headers, or, where etcd serves gRPC and HTTP
+        // on one TLS port, as trailers.
+        let (answer, mut body) = response.into_parts();
+        let first = body.frame().await.transpose()?;
+        let trailers = first.as_ref().and_then(Frame::trailers_ref);
+        let status = Status::from_header_map(trailers.unwrap_or(&answer.headers));
+        if !status.is_some_and(|it| needs_login(it.message(), token.is_some())) {
+            let frames = stream::iter(first.map(Ok)).chain(BodyStream::new(body));
+            return Ok(Response::from_parts(answer, Body::new(StreamBody::new(frames))));
         }
         self.log_in(token).await?;
         let token = self.token().await;
@@ -112,6 +118,12 @@ impl Transport {
         }
         Ok(self.link.send(Request::from_parts(head, body)).await?.map(Body::new))
     }
+}
+
+/// Without a token, a member that has enabled auth since takes the certificate's name for the user.
+fn needs_login(refusal: &str, had_token: bool) -> bool {
+    LOGIN_NEEDED.iter().any(|it| it.is_in(refusal))
+        || (!had_token && EtcdError::PermissionDenied.is_in(refusal))
 }
 
 impl tower::Service<Request<Body>> for Transport {

@@ -114,6 +114,16 @@ impl Leader {
         }
     }
 
+    /// Fails if another store answers at `url`. It sends no password, and silence is no proof.
+    pub(crate) async fn check_address(&self, url: &str) -> Result<(), Error> {
+        let asking =
+            async { self.source.anonymous().connect(url).await?.cluster_id_before_login().await };
+        match tokio::time::timeout(self.source.flags().dial_timeout(), asking).await {
+            Ok(Ok(cluster_id)) => self.check_cluster(url, cluster_id),
+            _ => Ok(()),
+        }
+    }
+
     /// Reads the source's position, and checks that it has not gone back.
     pub(crate) async fn observe(&self, link: &Connection) -> Result<Head, Error> {
         // Both before the read, which covers only what was committed when it began.

@@ -55,15 +55,24 @@ async fn ask(
     source: &Client,
     known: Option<Connection>,
 ) -> Result<Option<Connection>, Failures> {
+    let is_open = |link: Connection| async move {
+        if open_revision(source, &link).await?.is_some() {
+            return Ok(Some(link));
+        }
+        // Another store may have got the address. One that does not say counts as the source.
+        match link.cluster_id_before_login().await {
+            Ok(id) if id != replica.record().cluster_id => {
+                Err(source::Error::failed(&link.url, "it is not the source"))
+            }
+            _ => Ok(None),
+        }
+    };
     if let Some(link) = known
-        && let Ok(open) = open_revision(source, &link).await
+        && let Ok(open) = is_open(link).await
     {
-        return Ok(open.map(|_| link));
+        return Ok(open);
     }
     let urls = [source.urls(), notes::unnamed_members(replica, source).await].concat();
-    let is_open = |link: Connection| async move {
-        open_revision(source, &link).await.map(|open| open.map(|_| link))
-    };
     source.at(urls).anonymous().choose(is_open).await
 }
 

@@ -166,6 +166,81 @@ def test_copies_log_in_again_without_a_failure(servers, program, place):
 
 
 @each_program
+@pytest.mark.parametrize("is_named", [False, True], ids=["learned", "named"])
+def test_another_store_at_a_members_address_does_not_close_a_standby(servers, program, is_named):
+    given, _, other = members = with_root(servers, program, 3)
+    standby = standby_of(servers, given.url, "--standby-user=root", "--standby-password=pw")
+    root = [f"--endpoints={standby.url}", "--user=root:pw"]
+    eventually(lambda: run("kijabi", "standby", "status", *root), pause=0.5)
+    stranger = Member(servers, "stranger")
+    start(ETCD, stranger)
+    for words in ("user add root:other", "user grant-role root root", "auth enable"):
+        run("etcdctl", f"--endpoints={stranger.url}", *words.split())
+    kill(stranger, *members)
+    stranger.url = (given if is_named else other).url
+    stranger.start(ETCD)
+    standby.says("but this is a copy of" if is_named else "no longer a member of this store")
+    assert "promoted at" in run("kijabi", "standby", "promote", "--force", *root)
+    assert is_named or "invalid password" not in stranger.log.read_text()
+
+
+def test_copies_leave_the_old_members_when_their_endpoint_was_restored(servers, place):
+    given, *others = members = cluster(servers, 3)
+    start(KIJABI, *members)
+    given.put("before")
+    archiver = Archiver(given, place)
+    standby = standby_of(servers, given.url)
+    status = ["kijabi", "standby", "status", f"--endpoints={standby.url}"]
+    learns(place, *others)
+    eventually(lambda: run(*status), pause=0.5)
+    saved = servers.directory / "saved"
+    run("kijabi", "backup", "save", saved, f"--endpoints={given.url}")
+    kill(given)
+    revision = others[0].put("abandoned")["revision"]
+    archiver.reaches(revision)
+    copies(standby, revision)
+    successor = Member(servers, "successor")
+    successor.url = given.url
+    run("kijabi", "backup", "restore", saved, *successor.identity())
+    start(KIJABI, successor)
+    archiver.reaches(successor.put("restored")["revision"])
+    assert [it[0] for it in spans(place)] == [1, 2]
+    standby.says("but this is a copy of")
+    assert attempt(*status)[0] == 1
+
+
+@each_program
+def test_a_login_is_renewed_on_a_port_with_tls(servers, program, place):
+    member = Member(servers, "secure")
+    member.url = member.url.replace("http:", "https:")
+    member.start(program, f"--cert-file={servers.cert}", f"--key-file={servers.key}", "--bcrypt-cost=4")
+    ca = f"--cacert={servers.ca}"
+    etcdctl = ["etcdctl", f"--endpoints={member.url}", ca]
+    eventually(lambda: run(*etcdctl, "put", "key", "value"), pause=0.5)
+    for words in ("user add root:pw", "user grant-role root root", "auth enable"):
+        run(*etcdctl, *words.split())
+    root = [*etcdctl, "--user=root:pw"]
+    archiver = Archiver(member, place, ca, "--user=root:pw", "--command-timeout=1m")
+    archiver.reaches(2)
+    for revision in (3, 4):
+        run("sh", "-c", 'echo pw | "$@"', "-", *root, "user", "passwd", "root", "--interactive=false")
+        run(*root, "put", "key", "value")
+        archiver.reaches(revision)
+    assert "token" not in archiver.log.read_text()
+
+
+def test_a_running_member_is_not_replaced_through_itself(servers):
+    replaced, *_ = members = cluster(servers, 3)
+    start(KIJABI, *members)
+    said = servers.directory / "said"
+    replace = ["kijabi", "store", "member", "replace", replaced.name, "--force"]
+    servers.spawn(
+        *replace, f"--endpoints={endpoints(*members)}", stdout=servers.enter_context(said.open("w"))
+    )
+    eventually(lambda: "added as a learner" in said.read_text(), "the new member")
+
+
+@each_program
 def test_copies_read_a_changed_password_from_its_file(servers, program, place):
     [member] = with_root(servers, program, 1)
     file = servers.directory / "password"
@@ -196,6 +271,7 @@ def test_a_password_file_reads_alike_however_it_was_saved(servers):
         ("pw \n", ["--user=root"], "authentication failed"),
         ("\n", ["--user=root"], f"{file}: the file is empty"),
         ("pw", [], "--password-file needs --user"),
+        ("pw", ["--user=root:pw"], "as a name alone"),
         ("pw", ["--user=root", "--password=pw"], "either --password or --password-file"),
     ):
         file.write_text(saved)

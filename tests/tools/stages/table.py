@@ -56,7 +56,15 @@ PARTS: dict[str, tuple[str, tuple[str, ...]]] = {
     "store": ("store", (*STORE, "docs/guides/store", "examples/store/")),
     "operations": (
         "cli life monitoring operations tooling upgrade",
-        ("kijabi/src/", "controlplane/lifecycle/", "scripts/", "packaging/", "docs/", "examples/", "README.md"),
+        (
+            "kijabi/src/",
+            "controlplane/lifecycle/",
+            "scripts/",
+            "packaging/",
+            "docs/",
+            "examples/",
+            "README.md",
+        ),
     ),
 }
 # Most long tests are in these directories, so they are spread over more stages.

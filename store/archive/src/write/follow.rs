@@ -72,7 +72,7 @@ pub(super) async fn run(
     tokio::select! {
         ended = session.run(stop) => ended,
         never = reading => match never {},
-        never = archiver.source.keep_learning(link) => match never {},
+        error = archiver.source.keep_learning(link) => Err(error.into()),
     }
 }
 

@@ -30,7 +30,7 @@ pub(super) async fn run(kv: &Kv, keys: &Keys, start_revision: i64) -> anyhow::Re
         let failure: anyhow::Error = match connection {
             Ok(connection) => tokio::select! {
                 broken = follow(kv, &connection, &mut watch) => broken?.into(),
-                never = client.keep_learning(&connection) => match never {},
+                error = client.keep_learning(&connection) => error.into(),
             },
             Err(error) => error,
         };

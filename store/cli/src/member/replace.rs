@@ -109,7 +109,7 @@ fn check_data_dir(config: &Config) -> anyhow::Result<()> {
 
 /// Removes the old member and adds the new one.
 async fn exchange(access: &Client, replace: &Replace) -> anyhow::Result<Successor> {
-    let client = access.any().await?;
+    let mut client = access.any().await?;
     let members = client.members().await?;
     let (name, urls) = match find(&members, &replace.member) {
         Some(old) => {
@@ -136,6 +136,11 @@ async fn exchange(access: &Client, replace: &Replace) -> anyhow::Result<Successo
                 old.id,
                 old.name
             );
+        }
+        // A member stops answering once it is removed.
+        let others: Vec<_> = access.urls().into_iter().filter(|url| *url != client.url).collect();
+        if !others.is_empty() && client.member_id().await? == old.id {
+            client = access.at(others).any().await?;
         }
         with_retries(|| client.remove(old.id))
             .await

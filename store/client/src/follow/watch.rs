@@ -43,6 +43,14 @@ impl Connection {
         self.open_watch(create, WATCH_OF_STANDBY, MESSAGE_BYTES_MAX).await
     }
 
+    /// The id of its cluster, for a caller that has sent no password yet. With auth, etcd tells it
+    /// only in the header of a watch that it refuses.
+    pub async fn cluster_id_before_login(&self) -> Result<u64, Error> {
+        let mut watch = self.watch_as_copy(WatchCreateRequest::default()).await?;
+        let response = self.in_time(self.timeout, watch.next()).await??;
+        Ok(response.header.unwrap_or_default().cluster_id)
+    }
+
     async fn open_watch(
         &self,
         create: WatchCreateRequest,

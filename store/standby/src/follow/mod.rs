@@ -48,7 +48,7 @@ pub(crate) async fn run(leader: &Leader) {
     loop {
         leader.wait_for(|it| it.role() != Role::Primary && it.halted.is_empty()).await;
         let started = clock::now();
-        let Err(error) = tokio::select! {
+        let Err(mut error) = tokio::select! {
             failure = follow(leader, &mut schedule, &mut seeding) => failure,
             record = leader.wait_for(|it| it.role() == Role::Primary || !it.halted.is_empty()) => {
                 if !record.halted.is_empty() {
@@ -58,6 +58,7 @@ pub(crate) async fn run(leader: &Leader) {
             }
         };
         leader.set_seeding(false);
+        discount_strangers(leader, &mut error).await;
         leader.report(Task::Revisions, Some(&error));
         halt_if_diverged(leader, &error).await;
         if started.elapsed() > 2 * RECONNECT.max {
@@ -65,6 +66,22 @@ pub(crate) async fn run(leader: &Leader) {
         }
         let is_blocked = error.needs_operator();
         tokio::time::sleep(if is_blocked { BLOCKED_PAUSE } else { retries.failed() }).await;
+    }
+}
+
+/// A refusal closes the standby. That of another store, which has got an endpoint's address, says
+/// nothing about who may read the copy.
+async fn discount_strangers(leader: &Leader, error: &mut Error) {
+    let failures = match error {
+        Error::NoMember(failures) => &mut failures.0[..],
+        one => std::slice::from_mut(one),
+    };
+    for failure in failures {
+        if let Error::Source(source::Error::Denied { url, .. }) = failure
+            && let Err(stranger) = leader.check_address(url).await
+        {
+            *failure = stranger;
+        }
     }
 }
 
@@ -108,6 +125,7 @@ async fn follow(
     };
     tokio::select! {
         failure = copying => failure,
+        error = leader.source.superseded(link) => Err(error.into()),
         failure = keep_polling(leader, link, checked) => failure,
         failure = checked.wait().then(|()| schedule.run(leader, link)) => failure,
     }

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use kijabi_common::clock;
 use kijabi_proto::etcdserverpb::Member;
 use kijabi_proto::standby::Promotion;
-use kijabi_store_client::{self as source, Client, Connection};
+use kijabi_store_client::{self as source, Connection};
 use tonic::Code;
 
 use super::refuse;
@@ -29,8 +29,7 @@ pub(super) async fn find(leader: &Leader) -> Result<(Connection, Promotion), Err
         (link.members().await?, Promotion { is_etcd, ..Promotion::default() });
     // etcd's learners take no writes and renew no leases.
     members.retain(|member| !(is_etcd && member.is_learner));
-    let found =
-        join_all(members.iter().map(|member| locate(&leader.source, member, is_etcd))).await;
+    let found = join_all(members.iter().map(|member| locate(leader, member, is_etcd))).await;
     for (member, found) in members.iter().zip(found) {
         match found {
             Found::Running { url, is_before_3_6 } => {
@@ -104,6 +103,7 @@ async fn unnamed_answer(leader: &Leader, url: &str) -> Option<String> {
 /// Says how `url` answers, if that may be the source. One that turns the standby away may well serve
 /// others, or have a successor.
 async fn answer(leader: &Leader, url: &str) -> Option<String> {
+    leader.check_address(url).await.ok()?;
     let attempt = || async { leader.observe(&leader.source.connect(url).await?).await };
     let mut started = clock::now();
     let mut asked = attempt().await;
@@ -132,7 +132,8 @@ enum Found {
 }
 
 /// Tries the member's own URLs first, because an endpoint may be a balancer, which never stops.
-async fn locate(source: &Client, member: &Member, is_etcd: bool) -> Found {
+async fn locate(leader: &Leader, member: &Member, is_etcd: bool) -> Found {
+    let source = &leader.source;
     let mut advertised = Vec::new();
     for url in &member.client_ur_ls {
         if source.may_log_in(url).await {
@@ -140,7 +141,8 @@ async fn locate(source: &Client, member: &Member, is_etcd: bool) -> Found {
         }
     }
     for url in advertised.iter().copied().chain(&source.urls()) {
-        if let Ok(link) = source.connect(url).await
+        if leader.check_address(url).await.is_ok()
+            && let Ok(link) = source.connect(url).await
             && let Ok(status) = link.status().await
             && status.header.is_some_and(|it| it.member_id == member.id)
             && link.record().await.is_ok_and(|record| record.is_none() == is_etcd)
