@@ -205,6 +205,7 @@ fn a_fight_takes_two_writers_and_two_round_trips() {
         let changes = values.windows(2).enumerate().rev().map(|(at, it)| {
             json!({"time": ago(9), "resource": "",
             "name": "web", "operation": "updated", "user": users[at % 2],
+            "actor": if users[at % 2].starts_with("system:") { "program" } else { "" },
             "before": {"spec": {"replicas": it[0]}}, "after": {"spec": {"replicas": it[1]}}})
         });
         Cluster::new().list("resource=deployments", changes)
