@@ -180,7 +180,7 @@ def test_another_store_at_a_members_address_does_not_close_a_standby(servers, pr
     stranger.url = (given if is_named else other).url
     stranger.start(ETCD)
     standby.says("but this is a copy of" if is_named else "no longer a member of this store")
-    assert "promoted at" in run("kijabi", "standby", "promote", "--force", *root)
+    assert "promoted by force" in run("kijabi", "standby", "promote", "--force", *root)
     assert is_named or "invalid password" not in stranger.log.read_text()
 
 
