@@ -17,7 +17,7 @@ GROUPS = {
     "A store member": ("store/server/",),
     "A standby": ("store/standby/",),
     "An archiver": ("store/archive/",),
-    "A machine": ("kijabi/",),
+    "A machine": ("kijabi/", "controlplane/lifecycle/"),
     "Components": ("common/", "controlplane/client/"),
     "The API server": ("controlplane/apiserver/",),
     "The ingress": ("controlplane/ingress/",),
@@ -30,14 +30,14 @@ OTHER_USES = re.compile(
 
 
 def help_of(found: re.Match[str]) -> str:
-    """The help follows the name, or is in a variable above it, or follows the variable `name`."""
+    """The help follows the name, or is in a variable above it, or is in the statement after `let name`."""
     above, below = found.string[: found.start()], found.string[found.end() :]
     if found["text"]:
         texts = [found["text"]]
     elif found["variable"]:
         texts = re.findall(rf'let {found["variable"]} =\s*"([^"]+)";', above)[-1:]
     else:
-        texts = re.findall(r'\A[^;]*\(name,\s*"([^"]+)"', below)
+        texts = re.findall(r'\A[^;]*(?:\(name,|let help =)\s*"([^"]+)"', below)
     assert texts, f"found no help for {found[1]}; if it is no metric, add it to OTHER_USES"
     return str(texts[0])
 

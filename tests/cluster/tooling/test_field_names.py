@@ -9,7 +9,7 @@ ACCESSORS += " child child_if items_mut copy_field"
 LOOKUP = re.compile(rf'[\w\])?]\["([a-z]\w*)"\]|\.(?:{ACCESSORS.replace(" ", "|")})\(\s*"([a-z]\w*)"')
 # Files that mostly read other JSON than Kubernetes' built-in kinds.
 OTHER_FILES = re.compile(
-    r"[/_](tests|e2e|openapi|addons|authn|history|console|session)\b|outbound/credentials"
+    r"[/_](tests|e2e|openapi|addons|authn|history|console|session)\b|outbound/credentials|/lifecycle/"
 )
 # Keys of maps, and fields of configuration files, metrics and the program's own documents.
 OTHER_NAMES = (
