@@ -1,4 +1,4 @@
-//! The Kubernetes API as the pod workers use it: [`Kube`] in production, another [`ObjectSource`]
+//! The Kubernetes API as the pod workers use it: `Kube` in production, another [`ObjectSource`]
 //! in tests.
 //!
 //! `None` means that an object does not exist, which an optional reference tolerates. An error

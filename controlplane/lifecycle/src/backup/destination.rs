@@ -258,7 +258,7 @@ impl Destination {
     }
 }
 
-/// [`Destination::note_set`] for the directories that `edits` change in the cluster's settings.
+/// `Destination::note_set` for the directories that `edits` change in the cluster's settings.
 pub async fn note_edits(
     data: &Path,
     store: &Connection,

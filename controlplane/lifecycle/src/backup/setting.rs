@@ -24,7 +24,7 @@ pub fn of(values: &Values) -> anyhow::Result<Option<Schedule>> {
     Option::deserialize(values::get(values, BACKUP)).context(BACKUP)
 }
 
-/// Without credentials, for [`Applied::schedule`].
+/// Without credentials, for `Applied::schedule`.
 pub fn shown(schedule: Option<&Schedule>) -> String {
     values::show(&json!(schedule))
 }

@@ -1,4 +1,4 @@
-//! Reads and writes all of a machine's settings, as laid out by the [table](super::table).
+//! Reads and writes all of a machine's settings, as laid out by the [`table`].
 //!
 //! The files always hold every effective setting, including the cluster's.
 //! So startup needs no quorum, users can edit them, and the previous release can run with them.

@@ -21,7 +21,7 @@ pub(crate) fn hold_file(path: &Path, taken: &str) -> anyhow::Result<File> {
     locked(file, path, taken)
 }
 
-/// Like [`hold_file`], for a directory.
+/// Like `hold_file`, for a directory.
 pub fn hold_directory(path: &Path, taken: &str) -> anyhow::Result<File> {
     locked(File::open(path), path, taken)
 }

@@ -48,7 +48,7 @@ pub(crate) fn portable(value: &str, data: &Path) -> String {
     below.map_or_else(|| value.to_owned(), |it| format!("{DATA}/{}", it.display()))
 }
 
-/// The reverse of [`portable`].
+/// The reverse of `portable`.
 pub fn local(value: &str, data: &Path) -> PathBuf {
     Path::new(value).strip_prefix(DATA).map_or_else(|_| value.into(), |it| data.join(it))
 }

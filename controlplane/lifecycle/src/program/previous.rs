@@ -45,7 +45,7 @@ pub(super) fn is_any_kept(data: &Path) -> bool {
     data.join(POINTER).exists()
 }
 
-/// Unlike [`is_any_kept`], this is false after a trial that has failed.
+/// Unlike `is_any_kept`, this is false after a trial that has failed.
 pub fn exists(data: &Path) -> bool {
     installation(data).and_then(|it| fs::read_dir(it.kept).ok()?.next()).is_some()
 }
