@@ -59,9 +59,12 @@ async fn a_member_without_its_disk_is_replaced_by_one_command_under_load() {
     let lost = (cluster.leader().await.unwrap() + 1) % 3;
     let (other, third) = ((lost + 1) % 3, (lost + 2) % 3);
     let client = cluster.connect(other).await.unwrap();
-    let filling = (0..BEFORE).map(|number| put(&client, format!("before/{number:06}")));
-    for written in futures::future::join_all(filling).await {
-        written.unwrap();
+    // All at once, they would outlast the request timeout on a busy machine.
+    for first in (0..BEFORE).step_by(100) {
+        let filling = (first..first + 100).map(|it| put(&client, format!("before/{it:06}")));
+        for written in futures::future::join_all(filling).await {
+            written.unwrap();
+        }
     }
     let name = format!("m{lost}");
     let before = listed(&cluster, other, &name);
