@@ -37,7 +37,11 @@ const RULES: &[(&[&str], &[&str], &str)] = &[
         "procfs",
     ),
     (&["/proc/loadavg", "/proc/vmstat", "/proc/net/tcp", "/proc/net/route"], &[], "procfs"),
-    (&["read_dir(\"/proc\")"], &["controlplane/lifecycle/src/program/previous.rs"], "procfs::process"),
+    (
+        &["read_dir(\"/proc\")"],
+        &["controlplane/lifecycle/src/program/previous.rs"],
+        "procfs::process",
+    ),
     (&["/proc/meminfo"], &["agent/node/src/meminfo.rs"], "procfs, or the agent's Meminfo"),
     (&["/cmdline\""], &["common/files/"], "kijabi_files::arguments_of"),
     // The add-ons and the agent only pass the variable on.
@@ -155,7 +159,8 @@ fn files_are_replaced_by_one_function() {
 fn in_program(marks: &[&str], homes: &[&str]) -> Vec<String> {
     let found = product().into_iter().filter_map(|(name, text)| {
         let file = name.strip_prefix("kijabi/src/");
-        file.or(name.strip_prefix("controlplane/lifecycle/src/")).filter(|file| !homes.contains(file))?;
+        file.or(name.strip_prefix("controlplane/lifecycle/src/"))
+            .filter(|file| !homes.contains(file))?;
         let mark = marks.iter().find(|mark| text.contains(**mark))?;
         Some(format!("{name} has `{mark}`: use {}", homes[0]))
     });
