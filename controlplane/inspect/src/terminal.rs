@@ -2,9 +2,9 @@
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
-use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use clap::ColorChoice;
 use serde::Serialize;
 
@@ -123,16 +123,5 @@ pub(crate) fn remark(text: &str) {
 
 /// Prompts, and fails unless the answer is yes.
 pub(crate) fn confirm(question: &str) -> anyhow::Result<()> {
-    _ = write!(io::stderr(), "{} [y/N] ", escape(question));
-    let mut answer = String::new();
-    let read = io::stdin().lock().take(64).read_line(&mut answer);
-    read.context("cannot read the answer")?;
-    if !io::stdin().is_terminal() {
-        remark("");
-    }
-    match answer.trim().to_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ if answer.is_empty() => bail!("nothing was changed: there was no answer; use --yes"),
-        _ => bail!("nothing was changed"),
-    }
+    Ok(kijabi_common::terminal::confirm(&escape(question))?)
 }

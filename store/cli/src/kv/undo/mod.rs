@@ -4,11 +4,11 @@ mod json;
 mod suggested;
 mod text;
 
-use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _};
+use std::io::{self, Write as _};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{bail, ensure};
 use kijabi_common::tasks::{self, Shutdown};
-use kijabi_common::terminal::say;
+use kijabi_common::terminal::{confirm, say};
 use kijabi_undo::{Plan, Request, Selection, State, Store};
 
 use self::suggested::Suggested;
@@ -96,21 +96,7 @@ async fn prepare(kv: &Kv, flags: &Undo, suggested: &Suggested<'_>) -> anyhow::Re
         text::plan(&plan, &url, flags);
     }
     if asks && plan.planned().next().is_some() {
-        tasks::blocking(confirm).await??;
+        tasks::blocking(|| confirm("Write these changes?")).await??;
     }
     Ok(Some(plan))
-}
-
-fn confirm() -> anyhow::Result<()> {
-    _ = write!(io::stderr(), "Write these changes? [y/N] ");
-    let mut answer = String::new();
-    io::stdin().lock().take(64).read_line(&mut answer).context("cannot read the answer")?;
-    if !io::stdin().is_terminal() {
-        _ = writeln!(io::stderr());
-    }
-    match answer.trim().to_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ if answer.is_empty() => bail!("nothing was changed: there was no answer; use --yes"),
-        _ => bail!("nothing was changed"),
-    }
 }
