@@ -102,7 +102,7 @@ fn what_is_missing_is_named_before_anything_is_measured() {
 }
 
 #[test]
-fn the_table_has_writes_reads_and_watches_with_ratios_and_the_peers_version() {
+fn the_table_has_writes_reads_and_watches_and_ratios_only_if_optimised() {
     let directory = tempdir().unwrap();
     // Under that name the program stands in for etcd.
     std::os::unix::fs::symlink(PROGRAM, directory.path().join("etcd")).unwrap();
@@ -113,12 +113,17 @@ fn the_table_has_writes_reads_and_watches_with_ratios_and_the_peers_version() {
     let text = String::from_utf8(output.stdout).unwrap();
     let table: Vec<_> = text.lines().skip_while(|it| !it.starts_with("Throughput")).collect();
     assert!(table[0].contains(" Kijabi  etcd 3."), "{text}");
-    let end_of_ratios = table[0].find("ratio").unwrap() + "ratio".len();
+    let (end_of_values, columns) = if cfg!(debug_assertions) {
+        assert!(text.contains("ratios: none") && !table[0].contains("ratio"), "{text}");
+        (table[0].len(), 2)
+    } else {
+        (table[0].find("ratio").unwrap() + "ratio".len(), 3)
+    };
     for (row, name) in table[2..7].iter().zip(RATES) {
-        assert_eq!(row.len(), end_of_ratios, "{text}");
+        assert_eq!(row.trim_end_matches('*').len(), end_of_values, "{text}");
         let cells = row.trim().strip_prefix(name).unwrap().split_whitespace();
         let cells: Vec<f64> = cells.map(|it| it.trim_end_matches('*').parse().unwrap()).collect();
-        assert!(cells.len() == 3 && cells.iter().all(|it| *it > 0.0), "{text}");
+        assert!(cells.len() == columns && cells.iter().all(|it| *it > 0.0), "{text}");
     }
 }
 

@@ -18,7 +18,8 @@ fn a_comparison_with_etcd_ends_in_a_table_and_charts() {
                 .arg(format!("--only={only}"))
                 .arg(format!("--out={}", out.join(only).display())),
         );
-        assert!(printed.starts_with("etcd Version: ") && printed.contains(" ratio "), "{printed}");
+        assert!(printed.starts_with("etcd Version: "), "{printed}");
+        assert_ne!(printed.contains(" ratio "), printed.contains("a debug build"), "{printed}");
     }
     for (only, load, unit) in [
         ("put, ", "put, 8 clients", "/s"),
@@ -33,8 +34,9 @@ fn a_comparison_with_etcd_ends_in_a_table_and_charts() {
         let row = report.lines().find(|line| line.starts_with(&start));
         let row = row.unwrap_or_else(|| panic!("no row {start:?} in\n{report}"));
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-        let ratio: f64 = cells[5].parse().unwrap_or_else(|_| panic!("no ratio in {row:?}"));
-        assert!(ratio > 0.0, "{row}");
+        let is_positive = |at: usize| cells[at].parse::<f64>().is_ok_and(|it| it > 0.0);
+        assert!(is_positive(3) && is_positive(4), "{row}");
+        assert_ne!(is_positive(5), report.contains("a debug build"), "{report}");
     }
     let chart = fs::read_to_string(out.join("put, /put-s-1-tmpfs.svg")).unwrap();
     let report = fs::read_to_string(out.join("put, /report.md")).unwrap();

@@ -115,6 +115,7 @@ fn every_load_gets_the_right_responses_from_three_members() {
         "restore: CPU an operation, µs",
         "aged: list of 100: operations a second",
         "get beside a long apply: p99 of the quiet client, ms",
+        "guarded transactions with a prev_kv watcher: the leader's time to apply one, µs",
         "500 watches on one stream: CPU as a factor of that with a tenth",
     ] {
         let figure = figure(&results, "loads at 1 % of their size on a store of 3", name);
@@ -189,8 +190,12 @@ fn a_load_that_fails_is_ranked_first_and_the_others_go_on() {
     let output = process::run(command.arg("--program").arg(program).arg("--markdown").arg(&report));
     assert_eq!(output.status.code(), Some(1));
     let report = fs::read_to_string(report).unwrap();
-    let ranking = "|---|\n| delete 10 keys |  |  |  |  | failed |\n| put of 1 MB | ";
-    assert!(report.contains(ranking) && report.contains("too many operations"), "{report}");
+    let ranking = "|---|\n| delete 10 keys |  |  |  |  | failed |\n";
+    // A debug build ranks only failures.
+    let next = if report.contains("a debug build") { "\n" } else { "| put of 1 MB | " };
+    let ranking = format!("{ranking}{next}");
+    assert!(report.contains("| put of 1 MB: operations a second | "), "{report}");
+    assert!(report.contains(&ranking) && report.contains("too many operations"), "{report}");
 }
 
 #[test]

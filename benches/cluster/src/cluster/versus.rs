@@ -77,6 +77,12 @@ impl fmt::Display for Versus {
                 writeln!(f, "== {name}\n{report}")?;
             }
         }
+        if cfg!(debug_assertions) {
+            writeln!(
+                f,
+                "A debug build is many times slower than a release, so it gets no ratio.\n"
+            )?;
+        }
         writeln!(f, "| | Kijabi | Kubernetes | ratio |\n|---|---|---|---|")?;
         for (title, figure) in FIGURES {
             let [ours, theirs] = [0, 1].map(|side| {
@@ -84,7 +90,8 @@ impl fmt::Display for Versus {
                 values.collect::<Vec<_>>().join(", ")
             });
             let ratio = self.median(|[ours, theirs]| figure(ours) / figure(theirs));
-            writeln!(f, "| {title} | {ours} | {theirs} | {ratio:.2} |")?;
+            let ratio = if cfg!(debug_assertions) { "-".into() } else { format!("{ratio:.2}") };
+            writeln!(f, "| {title} | {ours} | {theirs} | {ratio} |")?;
         }
         Ok(())
     }

@@ -143,6 +143,13 @@ impl Meters {
         tokio::time::timeout(METRICS_TIMEOUT, fetch).await.ok()?
     }
 
+    /// The seconds that this member has spent on applying transactions. etcd 3.4 does not tell.
+    pub(super) async fn applied_transactions(&self, member: usize) -> Option<f64> {
+        let name =
+            r#"etcd_server_apply_duration_seconds_sum{op="Txn",success="true",version="v3"}"#;
+        metric(&self.metrics(member).await?, name)
+    }
+
     /// The first endpoint's quota in bytes.
     pub(super) async fn quota(&self) -> Option<i64> {
         let bytes = metric(&self.metrics(0).await?, "etcd_server_quota_backend_bytes")?;

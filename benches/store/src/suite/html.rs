@@ -119,7 +119,8 @@ fn section(subject: &str, figures: &[Figure]) -> anyhow::Result<Html> {
         table {
             tr {
                 th {} th.ours { (subject) } th.peer { (peer_of(figures).unwrap_or_default()) }
-                th { "ratio" } th { "range" } th { "better" } th { "rounds" }
+                @for heading in figures[0].ratio_headings() { th { (*heading) } }
+                th { "better" } th { "rounds" }
             }
             @for figure in figures {
                 tr {

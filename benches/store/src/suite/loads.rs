@@ -131,6 +131,9 @@ impl Run<'_> {
                 let works = crate::servers::can_delay_syncs(&strace).await;
                 works.then_some(Some(strace)).ok_or("strace cannot delay system calls here")
             }
+            Needs::Generator => {
+                self.given("benchmark").map(Some).ok_or("etcd's `benchmark` is not in --peers")
+            }
             Needs::ApiServer => {
                 self.kubernetes.ok_or("only the program `kijabi` has these loads")?;
                 let program = self.given("kube-apiserver").ok_or("it is not in --peers")?;
@@ -165,6 +168,7 @@ impl Run<'_> {
         };
         let mut target = Target::new(common, self.options.load_size);
         target.api_server = client;
+        target.generator = tool.filter(|_| needs == Needs::Generator).map(Path::to_owned);
         if needs == Needs::Ageing {
             let snapshot = data.path().join("snapshot");
             target.fill_and_save(snapshot.clone()).await.context("filling the store")?;
@@ -184,6 +188,8 @@ fn samples(load: &str, measured: &Measurement, cpu_us_of_tenth: Option<f64>) -> 
     let figures = [
         (Metric::Rate, "operations a second", measured.per_second),
         (Metric::Cpu, "CPU an operation, µs", measured.cpu_us),
+        (Metric::Total, "CPU of the client and the members, µs", measured.total_cpu_us),
+        (Metric::Apply, "the leader's time to apply one, µs", measured.apply_us),
         (Metric::Growth, "CPU as a factor of that with a tenth", growth),
         (Metric::Latency, "p99 of the quiet client, ms", measured.quiet_p99_ms),
         (Metric::Lost, "leases lost", measured.lost_leases.map(|it| it as f64)),

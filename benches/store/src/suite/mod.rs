@@ -298,7 +298,11 @@ impl<'a> Run<'a> {
         let data = std::fs::create_dir_all(&options.out)
             .and_then(|()| TempDir::with_prefix_in("data-", options.out.canonicalize()?))
             .with_context(|| format!("cannot write to {}", options.out.display()))?;
-        let (began, results, disturbed) = (clock::now(), Results::new(), Vec::new());
+        let (began, mut results, disturbed) = (clock::now(), Results::new(), Vec::new());
+        // The program of `--previous` can be built in the same way, and the verdict needs ratios.
+        if cfg!(debug_assertions) && options.previous.is_none() {
+            results.hide_ratios();
+        }
         Ok(Self {
             options,
             common,

@@ -18,6 +18,8 @@ pub(super) const BESIDE: &str = "the other store";
 /// The name of the program of `--previous`.
 pub(super) const PREVIOUS: &str = "the previous release";
 pub(super) const GENERATOR_NOTE: &str = "the load generator was the limit";
+pub(super) const NO_RATIOS: &str =
+    "none, because a debug build is many times slower than a release";
 
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct Results {
@@ -31,6 +33,9 @@ pub(super) struct Results {
     pub(super) versions: BTreeMap<String, String>,
     pub(super) problems: Vec<String>,
     pub(super) figures: Vec<Figure>,
+    /// Each new figure inherits this.
+    #[serde(skip)]
+    pub(super) hides_ratios: bool,
 }
 
 /// Whose turn it is.
@@ -68,6 +73,10 @@ pub enum Metric {
     Rate,
     /// CPU time.
     Cpu,
+    /// CPU time of the servers and their client together.
+    Total,
+    /// The time in which a member applies an operation.
+    Apply,
     /// The time until an answer.
     Latency,
     /// Resident memory.
@@ -94,6 +103,9 @@ pub(super) struct Figure {
     pub(super) meaning: Meaning,
     pub(super) ours: Series,
     pub(super) peer: Series,
+    /// Whether a debug build measured it, so that a ratio to the peer would mislead.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    hides_ratio: bool,
 }
 
 /// The values of one program, by round.
@@ -137,7 +149,14 @@ impl Results {
             versions: BTreeMap::new(),
             problems: Vec::new(),
             figures: Vec::new(),
+            hides_ratios: false,
         }
+    }
+
+    /// Makes every report show only values, and say why.
+    pub(super) fn hide_ratios(&mut self) {
+        self.hides_ratios = true;
+        self.conditions.insert("ratios".into(), NO_RATIOS.into());
     }
 
     /// The name of what is measured.
@@ -150,7 +169,8 @@ impl Results {
             let known = self.figures.iter().position(|it| it.is(section, &meaning.name));
             let at = known.unwrap_or_else(|| {
                 let (ours, peer) = Default::default();
-                self.figures.push(Figure { section: section.to_owned(), meaning, ours, peer });
+                let (section, hides_ratio) = (section.to_owned(), self.hides_ratios);
+                self.figures.push(Figure { section, meaning, ours, peer, hides_ratio });
                 self.figures.len() - 1
             });
             let series = self.figures[at].side(side);
@@ -198,12 +218,17 @@ impl Figure {
 
     /// Ours over the peer's, for each round in which both ran.
     pub(super) fn ratios(&self) -> Vec<f64> {
-        let pairs = self.ours.values.iter().zip(&self.peer.values);
+        let pairs = self.ours.values.iter().zip(&self.peer.values).filter(|_| !self.hides_ratio);
         pairs.map(|(ours, theirs)| ours / theirs).filter(|it| it.is_finite()).collect()
     }
 
+    /// The headings of the cells that follow the two medians.
+    pub(super) fn ratio_headings(&self) -> &'static [&'static str] {
+        if self.hides_ratio { &[] } else { &["ratio", "range"] }
+    }
+
     /// Our median, the peer's, and the median of the ratios with their range.
-    pub(super) fn cells(&self) -> [String; 4] {
+    pub(super) fn cells(&self) -> Vec<String> {
         let marked = |series: &Series| {
             let mark = if series.is_generator_bound { "*" } else { "" };
             median(series.values.iter().copied()).map(number).unwrap_or_default() + mark
@@ -212,7 +237,11 @@ impl Figure {
         let (low, high) = range(&ratios);
         let spread = (ratios.len() > 1).then(|| format!("{} to {}", number(low), number(high)));
         let ratio = median(ratios).map(number).unwrap_or_default();
-        [marked(&self.ours), marked(&self.peer), ratio, spread.unwrap_or_default()]
+        let mut cells = vec![marked(&self.ours), marked(&self.peer)];
+        if !self.hides_ratio {
+            cells.extend([ratio, spread.unwrap_or_default()]);
+        }
+        cells
     }
 }
 
@@ -237,7 +266,8 @@ impl fmt::Display for Results {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for figures in self.sections() {
             let (section, peer) = (&figures[0].section, peer_of(figures).unwrap_or("no peer"));
-            let mut table = Table::new([section.as_str(), self.subject(), peer, "ratio", "range"]);
+            let sides = [section.as_str(), self.subject(), peer];
+            let mut table = Table::new([&sides[..], figures[0].ratio_headings()].concat());
             for figure in figures {
                 table.row(&figure.meaning.name, figure.cells());
             }

@@ -106,10 +106,10 @@ fn text(results: &Results) -> String {
     }
     if let Some(peer) = peer_of(&results.figures) {
         let subject = results.subject();
-        let _ = writeln!(
-            text,
-            "Medians of the rounds; the ratio is {subject} ÷ {peer} within a round."
-        );
+        let _ = writeln!(text, "Values are medians of the rounds.");
+        if !results.hides_ratios {
+            let _ = writeln!(text, "The ratio is {subject} ÷ {peer} within a round.");
+        }
         let _ = writeln!(text, "Both were offered the same rates: shares of {peer}'s peak.");
     }
     if results.figures.iter().any(Figure::is_generator_bound) {
@@ -126,7 +126,8 @@ fn table(results: &Results, title: &str, higher_is_better: bool) -> Table {
         let version = results.versions.get(name).and_then(|it| it.strip_prefix(ETCD_VERSION));
         version.map_or_else(|| name.to_owned(), |version| format!("{name} {version}"))
     });
-    let comparison = peer.iter().flat_map(|peer| [peer.as_str(), "ratio", "range"]);
+    let ratios = results.figures[0].ratio_headings();
+    let comparison = peer.iter().flat_map(|peer| [&[peer.as_str()][..], ratios].concat());
     let mut table = Table::new([title, results.subject()].into_iter().chain(comparison));
     for figures in results.sections() {
         table.row(&figures[0].section, []);

@@ -89,6 +89,10 @@ impl<'a> Summary<'a> {
             }
         }
         loads.sort_by(|a, b| a.least_advantage().total_cmp(&b.least_advantage()));
+        if results.hides_ratios {
+            loads.retain(|it| it.failure().is_some());
+            return Self { loads, headlines: Vec::new() };
+        }
         let of_section = |figures: &[Figure]| -> Vec<_> {
             loads.iter().filter(|it| it.section == figures[0].section).collect()
         };
@@ -179,5 +183,28 @@ mod tests {
         assert_eq!(names, ["broken", "lossy", "costly", "level", "fast"]);
         let expected = "store: behind etcd on 3 of 5. The median load has 2.00 times its rate at 1.50 of its CPU.";
         assert_eq!(summary.headlines, [expected]);
+    }
+
+    #[test]
+    fn no_report_of_a_debug_build_has_a_ratio() {
+        for is_debug_build in [false, true] {
+            let mut results = Results::new();
+            if is_debug_build {
+                results.hide_ratios();
+            }
+            for (side, value) in [(Side::Ours, 22.0), (Side::Peer, 100.0)] {
+                let sample = |load| Sample::rate(load, value, false).of(load, Metric::Rate);
+                results.add("store", side, "etcd", vec![sample("puts"), sample("gets")]);
+            }
+            let saved = serde_json::to_string(&results).unwrap();
+            let saved: Results = serde_json::from_str(&saved).unwrap();
+            let page = super::super::html::report(&results).unwrap();
+            for text in [format!("{}{results}", Summary::of(&results)), saved.to_string(), page] {
+                assert!(text.contains("22.0"), "{text}");
+                assert_eq!(text.contains("0.22"), !is_debug_build, "{text}");
+                assert_eq!(text.contains("a debug build"), is_debug_build, "{text}");
+            }
+            assert_eq!(Summary::of(&results).loads.is_empty(), is_debug_build);
+        }
     }
 }

@@ -8,8 +8,10 @@ mod channel;
 mod churn;
 mod data;
 mod gateway;
+mod guarded;
 mod leases;
 mod reads;
+mod sparse;
 mod target;
 mod watches;
 mod writes;
@@ -48,6 +50,7 @@ pub(crate) enum Needs {
     Tls,
     SlowSyncs,
     ApiServer,
+    Generator,
 }
 
 pub(crate) struct Group {
@@ -180,6 +183,10 @@ pub(crate) static GROUPS: &[Group] = &[
         "replay of a hot key with prev_kv" => watches::replay(1, 3, true),
         "replay of a prefix to 30 streams" => watches::replay(5_000, 30, false),
         "put beside slow watchers" => watches::slow_watchers(),
+        "guarded transactions with a prev_kv watcher" => guarded::updates(),
+    },
+    group! { "clientv3", Generator:
+        "sparse watches on {100} connections" => sparse::watches(100),
     },
     group! { "leases", Nothing:
         "{2,000} leases expire" => leases::expiry(2_000),

@@ -60,6 +60,8 @@ pub struct Target {
     pub(crate) percent: u32,
     /// A kube-apiserver on this store.
     pub(crate) api_server: Option<ApiServer>,
+    /// etcd's `benchmark`.
+    pub(crate) generator: Option<PathBuf>,
     /// The cost of restoring a member, if the store came from a snapshot.
     pub(crate) restore: Option<Measurement>,
     /// Whether a quiet client is running, so that the members do not become idle.
@@ -72,6 +74,10 @@ pub struct Measurement {
     pub(crate) per_second: Option<f64>,
     /// CPU time of all members for one operation, including the work that they deferred.
     pub(crate) cpu_us: Option<f64>,
+    /// The same with the CPU time of a real client.
+    pub(crate) total_cpu_us: Option<f64>,
+    /// The time in which the leader applies an operation, by its own metric.
+    pub(crate) apply_us: Option<f64>,
     pub(crate) quiet_p99_ms: Option<f64>,
     pub(crate) lost_leases: Option<usize>,
     /// Of the largest member, at the end.
@@ -120,7 +126,14 @@ pub(super) fn scaled(nominal: usize, percent: u32) -> usize {
 
 impl Target {
     pub(crate) fn new(common: Common, percent: u32) -> Self {
-        Self { common, percent, api_server: None, restore: None, has_quiet_client: false }
+        Self {
+            common,
+            percent,
+            api_server: None,
+            generator: None,
+            restore: None,
+            has_quiet_client: false,
+        }
     }
 
     pub(super) fn scaled(&self, nominal: usize) -> usize {

@@ -7,6 +7,7 @@ use kijabi_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use kijabi_proto::etcdserverpb::request_op::Request;
 use kijabi_proto::{etcdserverpb as pb, v3lockpb};
 
+use super::channel::Channel;
 use super::data::{Keys, transaction};
 use super::leases;
 use super::target::{Measured, Pool, Target, pipelined};
@@ -69,18 +70,26 @@ pub(super) async fn compare_and_swap(target: &Target) -> Measured {
     let (keys, pool) = (Keys::new("/swapped/", 64, 256), target.pool(6).await?);
     let revisions = vec![Cell::new(0); keys.count];
     let measured = target.closed_loop(keys.count, async |client, _| {
-        let unchanged = pb::Compare {
-            key: keys.key(client),
-            target: CompareTarget::Mod.into(),
-            target_union: Some(TargetUnion::ModRevision(revisions[client].get())),
-            ..Default::default()
-        };
-        let put = [Request::RequestPut(keys.put(client))];
-        let response = transaction(pool.of(client), vec![unchanged], put).await?;
-        revisions[client].set(response.header.context("no header")?.revision);
-        Ok(())
+        swap(pool.of(client), keys.put(client), &revisions[client]).await
     });
     measured.await
+}
+
+/// Puts a key that must still have `revision`, and notes its new one there.
+pub(super) async fn swap(
+    channel: &Channel,
+    put: pb::PutRequest,
+    revision: &Cell<i64>,
+) -> anyhow::Result<()> {
+    let unchanged = pb::Compare {
+        key: put.key.clone(),
+        target: CompareTarget::Mod.into(),
+        target_union: Some(TargetUnion::ModRevision(revision.get())),
+        ..Default::default()
+    };
+    let response = transaction(channel, vec![unchanged], [Request::RequestPut(put)]).await?;
+    revision.set(response.header.context("no header")?.revision);
+    Ok(())
 }
 
 pub(super) async fn delete_ranges(target: &Target) -> Measured {

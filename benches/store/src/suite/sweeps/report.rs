@@ -14,7 +14,7 @@ use super::growth::{self, SERIES};
 use super::loads::{LEADER_LOSS, Load, RECOVERY};
 use super::{Compare, Storage, charts};
 use crate::stats::median;
-use crate::suite::results::{Results, range};
+use crate::suite::results::{NO_RATIOS, Results, range};
 
 /// A setup: where the data is, and how many members.
 pub(super) type Setup = (Storage, usize);
@@ -76,6 +76,9 @@ pub(super) fn write(
         results.machine,
         noise(measurements),
     );
+    if results.hides_ratios {
+        let _ = writeln!(text, "Ratios: {NO_RATIOS}.\n");
+    }
     text.push_str("## Summary\n\n");
     write_header(&mut text, "setup | load");
     for (&setup, loads) in &measurements.loads {
@@ -127,7 +130,8 @@ fn table_row(results: &Results, setup: Setup, load: &str, row: Figure) -> String
     let [theirs, ours] = [&figure.peer, &figure.ours]
         .map(|it| median(it.values.iter().copied()).map_or_else(|| "-".into(), formatted));
     let ratios = figure.ratios();
-    let (rounds, (low, high)) = (ratios.len(), range(&ratios));
+    let (low, high) = range(&ratios);
+    let rounds = figure.ours.values.len().min(figure.peer.values.len());
     let ratio = median(ratios)
         .map_or_else(|| "- | ".into(), |it| format!("{it:.2} | {low:.2} to {high:.2}"));
     format!("| {label} | {theirs} | {ours} | {ratio} | {rounds} |\n")
