@@ -4,6 +4,7 @@
 //! tables, so a crash leaves a consistent state at some earlier applied index (APPLY-1).
 
 pub(crate) mod checkpoint;
+mod compactions;
 mod corruption;
 mod large;
 mod memory;
@@ -20,6 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub use checkpoint::Checkpoint;
+pub use compactions::Compactions;
 use kijabi_machine::state::{
     StateBatch, StateError, StateOp, StateReader, StateView as _, Table, VisitPair, Wanted,
 };
@@ -45,6 +47,7 @@ pub struct State {
     has_large: AtomicBool,
     /// Bytes that were written since the last [`State::flush`].
     unflushed: AtomicU64,
+    compactions: parking_lot::Mutex<Compactions>,
     faults: Recorder<StateError>,
     /// Deletes the files of a replaced state. Declared after `db` so that it is dropped later.
     pub(crate) obsolete: OnceLock<Checkpoint>,
@@ -139,9 +142,10 @@ impl State {
     fn open_as(path: &Path, options: &rocksdb::Options, read_only: bool) -> Result<Self, Fault> {
         corruption::check_logs(path)?;
         let cache = Cache::new_lru_cache(SIZES.cache_bytes);
+        let compactions = Compactions::at_start(path);
         let families = FAMILIES
             .into_iter()
-            .map(|name| ColumnFamilyDescriptor::new(name, family_options(&cache)));
+            .map(|name| ColumnFamilyDescriptor::new(name, family_options(&cache, compactions)));
         let db = if read_only {
             DB::open_cf_descriptors_read_only(options, path, families, false)
         } else {
@@ -157,6 +161,7 @@ impl State {
             cache,
             has_large,
             unflushed,
+            compactions: compactions.into(),
             faults,
             obsolete,
             close_waiters,

@@ -2,12 +2,13 @@
 
 use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, Options};
 
+use super::Compactions;
 use super::sizing::SIZES;
 
 /// Dirty bytes of a file after which writeback starts.
 const SYNC_BYTES: u64 = 1 << 20;
 /// The size of a file, and the input of a compaction, that RocksDB aims at.
-const FILE_BYTES: u64 = 16 << 20;
+pub(super) const FILE_BYTES: u64 = 16 << 20;
 const JOB_BYTES: u64 = 64 << 20;
 /// A job takes whole files, so it may exceed its size by one at each end. They stay until all of its
 /// output is written, so it needs this much free space, however large the state is.
@@ -40,7 +41,7 @@ pub(super) fn database_options() -> Options {
     options
 }
 
-pub(super) fn family_options(cache: &Cache) -> Options {
+pub(super) fn family_options(cache: &Cache, compactions: Compactions) -> Options {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
     blocks.set_bloom_filter(10.0, false);
@@ -54,6 +55,7 @@ pub(super) fn family_options(cache: &Cache) -> Options {
         .expect("the pinned RocksDB has this option");
     options.set_block_based_table_factory(&blocks);
     options.set_compression_type(DBCompressionType::Lz4);
+    options.set_disable_auto_compactions(compactions != Compactions::Running);
     options.set_target_file_size_base(FILE_BYTES);
     options.set_max_compaction_bytes(JOB_BYTES);
     options.set_write_buffer_size(SIZES.write_buffer_bytes);

@@ -168,6 +168,27 @@ fn what_rocksdb_has_flushed_by_itself_needs_no_room_for_a_flush() {
 }
 
 #[test]
+fn flushed_files_pile_up_without_a_stall_while_compactions_are_stopped() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = State::open(dir.path()).unwrap();
+    state.allow_compactions(false);
+    assert_eq!(state.compactions(), Compactions::Stopped);
+    // With compactions, RocksDB stops writes at 36 files.
+    for _ in 0..40 {
+        let value: Vec<u8> =
+            (0..10_000).flat_map(|_| kijabi_common::rng::positive_i64().to_be_bytes()).collect();
+        let mut batch = StateBatch::default();
+        batch.put(Table::Meta, b"a".to_vec(), Bytes::from(value));
+        state.write(&batch).unwrap();
+        state.flush().unwrap();
+    }
+    assert_eq!(state.level_0_bytes().unwrap(), 3 << 20);
+    state.allow_compactions(true);
+    state.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).unwrap();
+    assert!(state.size().unwrap() < 1 << 20 && state.compactions() == Compactions::Running);
+}
+
+#[test]
 fn a_long_scan_lets_go_of_replaced_files() {
     let dir = tempfile::tempdir().unwrap();
     let state = State::open(dir.path()).unwrap();

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use kijabi_machine::state::{StateError, Table};
 
 use super::State;
-use super::options::{JOB_BYTES_MAX, MEMTABLES_MAX};
+use super::options::{FILE_BYTES, JOB_BYTES_MAX, MEMTABLES_MAX};
 use super::sizing::SIZES;
 
 const MEMTABLE_BYTES: &str = "rocksdb.cur-size-all-mem-tables";
@@ -17,12 +17,11 @@ pub struct WorkSpace {
     pub flush: u64,
     /// For the output of all compactions that can run at once.
     pub jobs: u64,
+    /// For the output of the largest of them.
+    pub job: u64,
 }
 
 impl WorkSpace {
-    /// The output of one compaction.
-    pub const JOB_BYTES_MAX: u64 = JOB_BYTES_MAX;
-
     /// What the memtables of a state can hold before its writer waits for a flush.
     pub fn flush_bytes_max() -> u64 {
         MEMTABLES_MAX as u64 * SIZES.write_buffer_bytes as u64
@@ -36,10 +35,25 @@ impl State {
         let flush = self.unflushed.load(Relaxed).min(self.sum(MEMTABLE_BYTES)?);
         // It gives a quarter of its threads to flushes, and at least one.
         let compactions = SIZES.background_jobs - (SIZES.background_jobs / 4).max(1);
-        Ok(WorkSpace {
-            flush,
-            jobs: (self.size()? + flush).min(compactions as u64 * JOB_BYTES_MAX),
-        })
+        let all = self.size()? + flush;
+        // Flushed files pile up while compactions are stopped, and one job may then take them all.
+        let job = JOB_BYTES_MAX.max(self.level_0_bytes()? + 2 * FILE_BYTES);
+        let jobs = job + (compactions as u64 - 1) * JOB_BYTES_MAX;
+        Ok(WorkSpace { flush, jobs: all.min(jobs), job: all.min(job) })
+    }
+
+    /// The flushed files that no compaction has taken yet, to the nearest MiB.
+    pub(super) fn level_0_bytes(&self) -> Result<u64, StateError> {
+        let bytes = self.families().map(|family| {
+            let table = self.db.property_value_cf(family, "rocksdb.levelstats");
+            let table = table.map_err(|error| self.record_rocksdb_error(error))?;
+            // Below two lines of headings, each level has its number, its files and their MiB.
+            let mib = table
+                .and_then(|it| it.lines().nth(2)?.split_whitespace().nth(2)?.parse::<u64>().ok());
+            mib.map(|it| it << 20)
+                .ok_or_else(|| StateError("the size of a level is unknown".into()))
+        });
+        bytes.sum()
     }
 
     /// The values of one table in its files and memtables, including overwritten ones.

@@ -20,6 +20,10 @@ const CHECKS_PER_SEGMENT: u64 = 16;
 const SHORTFALL_RETRY: Duration = Duration::from_secs(30);
 /// How long a writer waits for a measurement.
 const MEASUREMENT_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long a writer waits for RocksDB's running compactions to end, so that it can have their room.
+const LOAN_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long they stay stopped after it has asked, even if they have their room.
+const LOAN_TERM: Duration = Duration::from_secs(10);
 /// Between the attempts of background work, while others hold the room.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -53,6 +57,10 @@ struct Status {
     shortfall: Option<(Demand, Instant)>,
     /// The last measurement left no room for an entry that even a full follower would take.
     is_starved: bool,
+    /// Until when a writer wants the room of RocksDB's compactions.
+    loan_wanted_until: Option<Instant>,
+    /// The allowance includes that room.
+    is_lent: bool,
 }
 
 impl Status {
@@ -125,8 +133,35 @@ impl DiskSpace {
         if let Some(reservation) = self.try_reserve(demand) {
             return Some(reservation);
         }
+        if demand.purpose == Purpose::Quorum {
+            self.ask_for_loan().await;
+        }
         self.ask_for(demand).await;
         self.try_reserve(demand)
+    }
+
+    async fn ask_for_loan(&self) {
+        self.0.status.send_if_modified(|status| {
+            status.loan_wanted_until = Some(clock::now() + LOAN_TERM);
+            false
+        });
+        self.0.measurement_due.notify_one();
+        let _ = tokio::time::timeout(LOAN_WAIT_MAX, self.wait_for(|it| it.is_lent)).await;
+    }
+
+    /// Whether a writer has lately asked for the room of RocksDB's compactions.
+    pub(crate) fn is_loan_wanted(&self) -> bool {
+        self.0.status.borrow().loan_wanted_until.is_some_and(|until| clock::now() < until)
+    }
+
+    /// Tells whether the published allowance includes that room.
+    pub(crate) fn set_lent(&self, is_lent: bool) {
+        self.0.status.send_if_modified(|it| std::mem::replace(&mut it.is_lent, is_lent) != is_lent);
+    }
+
+    /// Whether writers still hold some of that room, after an allowance without it.
+    pub(crate) fn is_loan_outstanding(&self) -> bool {
+        self.0.ledger.exceeds_upkeep()
     }
 
     /// Waits for a measurement, which makes the disk full if the demand would not fit even alone.
@@ -356,10 +391,31 @@ mod tests {
     async fn a_follower_that_is_needed_pauses_while_the_next_entry_cannot_fit() {
         let space = DiskSpace::new(1 << 20);
         space.set_refuses_writes(true);
+        space.set_lent(true);
         assert!(!is_granted(&space, Purpose::Growth, 60, 59).await && !space.is_paused());
         assert!(!is_granted(&space, Purpose::Quorum, 60, 59).await && space.is_paused());
         publish(&space, Level::Full, 60);
         assert!(!space.is_paused());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_borrower_waits_for_the_compactions_to_stop_and_holds_them_off() {
+        let space = DiskSpace::new(1 << 20);
+        publish(&space, Level::Ample, 10);
+        let lending = async {
+            tokio::time::sleep(LOAN_WAIT_MAX / 2).await;
+            assert!(space.is_loan_wanted());
+            publish(&space, Level::Ample, 100);
+            space.set_lent(true);
+        };
+        let demand = Demand { purpose: Purpose::Quorum, bytes: 60 };
+        let (loan, ()) = tokio::join!(space.reserve(demand), lending);
+        tokio::time::sleep(LOAN_TERM).await;
+        publish(&space, Level::Ample, 10);
+        assert!(!space.is_loan_wanted() && space.is_loan_outstanding());
+        drop(loan.unwrap());
+        publish(&space, Level::Ample, 10);
+        assert!(!space.is_loan_outstanding());
     }
 
     #[tokio::test(start_paused = true)]

@@ -14,7 +14,8 @@ pub(crate) enum Purpose {
     Growth,
     /// Other large writes, and checkpoints. They leave room for RocksDB's compactions.
     Upkeep,
-    /// What a full follower must take, so that deletions can commit. It leaves room for a flush.
+    /// What a full follower must take, so that deletions can commit, and snapshots. It may borrow the
+    /// room of RocksDB's compactions, and leaves that of a flush.
     Quorum,
     /// The output of a defragmentation, which takes the room of RocksDB's compactions.
     Rewrite,
@@ -79,6 +80,11 @@ impl Ledger {
         Some((Reservation { ledger: Arc::clone(self), bytes: demand.bytes }, before))
     }
 
+    /// Whether more is reserved than leaves room for RocksDB's compactions.
+    pub(super) fn exceeds_upkeep(&self) -> bool {
+        self.reserved.load(SeqCst) > self.limits[Purpose::Upkeep as usize].load(SeqCst)
+    }
+
     pub(super) fn settled(&self) -> Settled {
         Settled(self.settled.load(SeqCst))
     }
@@ -132,6 +138,7 @@ mod tests {
         for purpose in [Purpose::Growth, Purpose::Upkeep, Purpose::Quorum, Purpose::Rewrite] {
             assert!(reserve(&ledger, purpose, 11).is_none());
             assert!(reserve(&ledger, purpose, 10).is_some());
+            assert_eq!(ledger.exceeds_upkeep(), purpose as usize > Purpose::Upkeep as usize);
         }
         assert!(reserve(&ledger, Purpose::Essential, 1_000).is_some());
     }

@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use kijabi_common::{clock, tasks};
-use kijabi_disk::state::WorkSpace;
 use kijabi_machine::state::Table;
 
 use crate::base::disk_space::{Level, Rewrite};
@@ -28,12 +27,12 @@ pub(crate) async fn reserve(store: &Store, applier: &Applier) -> Option<Rewrite>
     let output = async {
         let (state, machine) = (applier.state(), store.serializable().shared());
         let measuring = tasks::blocking(move || {
-            let all = state.work_space().ok()?.jobs;
+            let job = state.work_space().ok()?.job;
             // It writes only what is in use, which includes the rows of views and of a staged seed.
             let kept = machine.live_bytes() + state.uncompressed_bytes(Table::Cluster).ok()?;
-            Some(if machine.views().has_outdated() { all } else { all.min(kept) })
+            Some(if machine.views().has_outdated() { job } else { job.min(kept) })
         });
-        measuring.await.ok().flatten().unwrap_or(u64::MAX).clamp(1, WorkSpace::JOB_BYTES_MAX)
+        measuring.await.ok().flatten().unwrap_or(u64::MAX).max(1)
     };
     store.space().reserve_rewrite(output).await
 }

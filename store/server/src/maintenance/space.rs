@@ -1,23 +1,24 @@
 //! The owner of disk space: measures it, sets the [`Level`] and what writers may reserve, frees what
 //! it can, and on the leader decides whether the cluster takes writes.
 //!
-//! The file system is the only judge, so other programs count too. RocksDB's flushes and
-//! compactions cannot be postponed, and their space is set aside first. So is that of deleting every
-//! key, which is the way out of a full disk.
+//! The file system is the only judge, so other programs count too. The space of RocksDB's flushes
+//! and compactions is set aside first. So is that of deleting every key, which is the way out of a
+//! full disk. The compactions run only while they have their room, and it is lent only once they
+//! have stopped.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks;
 use kijabi_disk::space;
-use kijabi_disk::state::WorkSpace;
+use kijabi_disk::state::{Compactions, State, WorkSpace};
 use kijabi_disk::wal::Wal;
 use parking_lot::Mutex;
 
 use super::defragment;
-use crate::base::disk_space::Level;
+use crate::base::disk_space::{DiskSpace, Level};
 use crate::base::ids::{MemberId, Term};
 use crate::base::ledger::Allowance;
 use crate::base::limits::LOG_FREE_SEGMENTS_MIN;
@@ -29,6 +30,8 @@ use crate::store::{Store, quota};
 
 /// Between measurements while little is written.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Between measurements while RocksDB's last compactions end.
+const STOPPING_INTERVAL: Duration = Duration::from_millis(100);
 /// A view gets this long, so that ordinary reads never fail.
 const VIEW_GRACE: Duration = Duration::from_secs(5);
 /// Election timeouts between attempts of a full leader to transfer leadership.
@@ -54,6 +57,7 @@ struct Room {
     deletions: u64,
     /// For the entries that are not applied yet.
     backlog: u64,
+    compactions: Compactions,
 }
 
 impl Room {
@@ -67,6 +71,7 @@ impl Room {
         let is_short = store.space().level() >= Level::Short;
         let (applied, machine) = (store.applied_index(), store.serializable().shared());
         let measuring = tasks::blocking(move || {
+            let compactions = state.compactions();
             let backlog = backlog.lock().bytes(applied);
             // Twice, because a compaction may rewrite the tombstones.
             let deletions = 2 * machine.deletion_bytes();
@@ -75,7 +80,7 @@ impl Room {
             // Running jobs have taken a part of theirs already. Finding it out lists all files.
             let jobs = jobs.saturating_sub(if is_short { state.unfinished_bytes() } else { 0 });
             let (log, state) = (free(log), free(state.path().into()));
-            Some(Self { log, state, flush, jobs, deletions, backlog })
+            Some(Self { log, state, flush, jobs, deletions, backlog, compactions })
         });
         measuring.await.ok().flatten()
     }
@@ -84,19 +89,22 @@ impl Room {
         self.log.min(self.state.saturating_sub(work))
     }
 
+    /// Whether a borrower or another program has taken some of the compactions' room.
+    fn lacks_jobs(self, rewriting: u64) -> bool {
+        self.state < self.flush + self.backlog + self.jobs.saturating_sub(rewriting)
+    }
+
     /// What writers may take. Puts may go on below [`Level::Full`], so that they reach it, and a
     /// leader has time to hand over. A defragmentation has reserved `rewriting` bytes of the jobs.
-    fn allowance(self, segment: u64, rewriting: u64, preallocates: bool) -> Allowance {
+    fn allowance(self, segment: u64, rewriting: u64, preallocates: bool, lends: bool) -> Allowance {
         let rows = self.flush + self.backlog;
         let jobs = self.jobs.saturating_sub(rewriting);
         let next_segment = if preallocates { segment } else { 0 };
         let after = |work| self.after(rows + work).saturating_sub(next_segment);
-        let quorum = after(0).saturating_sub(segment / 16);
-        let upkeep = match after(jobs) {
-            // Another program has taken the room of the compactions, so waiting would not keep it.
-            0 => quorum,
-            room => room.saturating_sub(segment / 16),
-        };
+        let leaving = |work| after(work).saturating_sub(segment / 16);
+        let quorum = leaving(if lends { 0 } else { jobs });
+        // Waiting would not bring back the room that the compactions have lost.
+        let upkeep = if self.lacks_jobs(rewriting) { quorum } else { leaving(jobs) };
         let growth = after(jobs + self.deletions).saturating_sub(segment / 4);
         Allowance { growth, upkeep, quorum, rewrite: self.state.saturating_sub(rows) }
     }
@@ -124,20 +132,51 @@ async fn measure(store: &Store, wal: &Wal, applier: &Applier) {
     let backlog = Arc::new(Mutex::new(Backlog::new(wal.clone(), applier.clone(), space.clone())));
     loop {
         let began = space.begin_measurement();
+        // A snapshot may replace it, and the measurement says nothing about its successor.
+        let state = Arc::downgrade(&applier.state());
+        let mut interval = INTERVAL;
         if let Some(room) = Room::measure(store, applier, Arc::clone(&backlog)).await {
             let before = space.level();
             let measured = room.level(segment, before);
             let preallocates = measured == Level::Ample;
             // First, because the new level makes the log start a segment.
             wal.set_preallocates(preallocates);
-            let allowance = room.allowance(segment, space.rewrite_bytes(), preallocates);
+            let rewriting = space.rewrite_bytes();
+            let must_stop = room.lacks_jobs(rewriting) || space.is_loan_wanted();
+            let lends = must_stop && room.compactions == Compactions::Stopped;
+            let allowance = room.allowance(segment, rewriting, preallocates, lends);
             let level = space.publish(began, measured, allowance);
+            space.set_lent(lends);
             report(before, level, room.log.min(room.state));
             if level >= Level::Scarce {
                 end_views(store).await;
             }
+            switch_compactions(space, state, room.compactions, must_stop).await;
+            if must_stop && !lends {
+                interval = STOPPING_INTERVAL;
+            }
         }
-        let _ = tokio::time::timeout(INTERVAL, space.measurement_due()).await;
+        let _ = tokio::time::timeout(interval, space.measurement_due()).await;
+    }
+}
+
+/// Call it after the allowance is published, so that no new loan begins while they resume.
+async fn switch_compactions(
+    space: &DiskSpace,
+    state: Weak<State>,
+    now: Compactions,
+    must_stop: bool,
+) {
+    let is_running = now == Compactions::Running;
+    let may_run = !must_stop && (is_running || !space.is_loan_outstanding());
+    if may_run != is_running {
+        tracing::debug!(may_run, "switching RocksDB's compactions");
+        let switching = tasks::blocking(move || {
+            if let Some(state) = state.upgrade() {
+                state.allow_compactions(may_run);
+            }
+        });
+        let _ = switching.await;
     }
 }
 
@@ -287,12 +326,20 @@ async fn accept(store: &Store) {
 mod tests {
     use super::*;
 
+    const ROOM: Room = Room {
+        log: 0,
+        state: 0,
+        flush: 16,
+        jobs: 40,
+        deletions: 24,
+        backlog: 0,
+        compactions: Compactions::Stopped,
+    };
+
     #[test]
     fn levels_leave_room_for_rocksdb_and_end_later_than_they_begin() {
         use Level::{Ample, Exhausted, Full, Scarce, Short};
-        let level = |log, state, before| {
-            Room { log, state, flush: 16, jobs: 40, deletions: 24, backlog: 0 }.level(64, before)
-        };
+        let level = |log, state, before| Room { log, state, ..ROOM }.level(64, before);
         let falling = [336, 335, 175, 111, 19].map(|free| level(free, free, Ample));
         assert_eq!(falling, [Ample, Short, Scarce, Full, Exhausted]);
         let rising = [21, 127, 223, 463, 464].map(|free| level(free, free, Exhausted));
@@ -304,8 +351,8 @@ mod tests {
     #[test]
     fn writers_leave_room_for_rocksdb_and_for_what_the_log_holds() {
         let allowed = |free, backlog, preallocates| {
-            let room = Room { log: free, state: free, flush: 16, jobs: 40, deletions: 24, backlog };
-            let it = room.allowance(64, 0, preallocates);
+            let room = Room { log: free, state: free, backlog, ..ROOM };
+            let it = room.allowance(64, 0, preallocates, true);
             [it.growth, it.upkeep, it.quorum]
         };
         assert_eq!(allowed(400, 0, true), [240, 276, 316]);
@@ -315,10 +362,23 @@ mod tests {
     }
 
     #[test]
+    fn nobody_gets_the_room_of_compactions_that_may_run() {
+        let allowed = |free| {
+            let it = Room { log: free, state: free, ..ROOM }.allowance(64, 0, false, false);
+            [it.upkeep, it.quorum]
+        };
+        assert_eq!([200, 60, 50].map(allowed), [[140, 140], [0, 0], [0, 0]]);
+    }
+
+    #[test]
     fn a_defragmentation_takes_the_room_of_the_jobs_and_none_of_the_puts() {
-        let room = Room { log: 150, state: 200, flush: 16, jobs: 40, deletions: 24, backlog: 0 };
-        assert_eq!(room.allowance(64, 0, false).rewrite, 184, "it needs nothing of the log's disk");
-        let growth = |rewriting| room.allowance(64, rewriting, false).growth - rewriting;
+        let room = Room { log: 150, state: 200, ..ROOM };
+        assert_eq!(
+            room.allowance(64, 0, false, false).rewrite,
+            184,
+            "it needs nothing of the log's disk"
+        );
+        let growth = |rewriting| room.allowance(64, rewriting, false, false).growth - rewriting;
         assert_eq!([growth(0), growth(30)], [104, 104]);
     }
 
