@@ -79,6 +79,10 @@ pub(crate) const H2_STREAMS_MAX: u32 = 16_384;
 /// burst and refill rate.
 pub(crate) const H2_CONTROL_FRAMES_BURST: u32 = 20_000;
 pub(crate) const H2_CONTROL_FRAMES_PER_SECOND: u32 = 5_000;
+/// How long after the last answer to a bandwidth PING the next one may be held.
+pub(crate) const H2_PING_HOLD_MAX: Duration = Duration::from_millis(500);
+/// The data between those two answers. A full frame exceeds it.
+pub(crate) const H2_PING_HELD_BYTES_MAX: usize = (16 << 10) - 1;
 /// Membership changes queued on the leader.
 pub(crate) const MEMBER_CHANGES_WAITING_MAX: usize = 16;
 /// Entries by which a member may lag when it is promoted to voter.
@@ -87,5 +91,7 @@ pub(crate) const VOTER_LAG_ENTRIES_MAX: u64 = 500;
 pub(crate) const LEADER_TRANSFER_TIMEOUTS_MAX: u32 = 2;
 /// How long a stopping member waits for its tasks to release the state.
 pub(crate) const STATE_CLOSE_WAIT_MAX: Duration = Duration::from_secs(10);
+/// The pause after waking the many streams of one range. The timer may add a millisecond.
+pub(crate) const WATCH_CROWD_PAUSE_MAX: Duration = Duration::from_millis(8);
 /// The longest pause between two responses with events that a watch stream may ask for.
 pub(crate) const WATCH_LINGER_MAX: Duration = Duration::from_secs(1);

@@ -15,6 +15,7 @@ use kijabi_net::head;
 use tokio::sync::Notify;
 
 use super::authority::AuthorityRewriter;
+use super::bandwidth_ping::BandwidthPings;
 use super::control_frames::ControlFrameLimiter;
 use super::handler::Stream;
 use super::let_go::{self, Leave};
@@ -83,7 +84,7 @@ pub(super) async fn serve_http(
 ) {
     let (task_group, spawner) = TaskGroup::new();
     let (builder, streams) = (builder(&service, spawner), Streams::default());
-    let stream = ControlFrameLimiter::new(Gather::new(stream, streams.clone()));
+    let stream = BandwidthPings::new(Gather::new(stream, streams.clone()));
     let connection = Connection::next(remote, transport.secure);
     let left = Arc::new(Notify::new());
     let leaving = Arc::clone(&left);
@@ -112,7 +113,7 @@ pub(super) async fn serve_http(
             Ok::<_, Infallible>(response.map(|body| StreamBody::new(body, stream)))
         })
     });
-    let stream = TokioIo::new(AuthorityRewriter::new(stream));
+    let stream = TokioIo::new(AuthorityRewriter::new(ControlFrameLimiter::new(stream)));
     let serving = async {
         let mut serving = std::pin::pin!(builder.serve_connection_with_upgrades(stream, handler));
         tokio::select! {

@@ -13,12 +13,12 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::base::limits::{H2_CONTROL_FRAMES_BURST, H2_CONTROL_FRAMES_PER_SECOND};
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const FRAME_HEADER_BYTES: usize = 9;
-const DATA: u8 = 0;
+pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(super) const FRAME_HEADER_BYTES: usize = 9;
+pub(super) const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const WINDOW_UPDATE: u8 = 8;
-const CONTINUATION: u8 = 9;
+pub(super) const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
 /// Bytes sent to the client that earn it one token: grpc-go follows each response with a PING, and
 /// ends a stream with a reset. A PING acknowledgement is shorter, so a flood cannot sustain itself.

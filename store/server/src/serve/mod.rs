@@ -6,6 +6,7 @@
 
 mod access;
 pub(crate) mod authority;
+mod bandwidth_ping;
 mod clients;
 mod connection;
 pub(crate) mod control_frames;
