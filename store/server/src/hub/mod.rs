@@ -5,6 +5,7 @@
 
 pub(crate) mod chunk;
 pub(crate) mod encoded;
+mod fan_out;
 pub(crate) mod history_cache;
 mod ring;
 pub(crate) mod subscriptions;
@@ -40,6 +41,8 @@ pub(crate) struct Hub {
     ring: RwLock<Ring>,
     /// Wakes the fan-out task.
     fan_out_needed: Notify,
+    /// Wakes the task that wakes crowds.
+    crowds_notified: Notify,
     /// Bounds concurrent reads of the MVCC history.
     history_permits: Arc<Semaphore>,
     pub(crate) history_cache: Mutex<HistoryCache>,
@@ -103,30 +106,11 @@ impl Hub {
             stream_count: AtomicUsize::new(0),
             ring: RwLock::new(ring),
             fan_out_needed: Notify::new(),
+            crowds_notified: Notify::new(),
             history_permits: Arc::new(Semaphore::new(WATCH_HISTORY_READS_MAX)),
             history_cache: Mutex::default(),
             watch_stats: Arc::default(),
         })
-    }
-
-    /// The fan-out task. Notifying many streams would take too long in the apply loop.
-    pub(crate) async fn run_fan_out(self: Arc<Self>) {
-        loop {
-            self.fan_out_needed.notified().await;
-            let to_wake = {
-                let mut streams = self.streams.write();
-                streams.notify(&self.ring);
-                streams.subscriptions.take_to_wake()
-            };
-            // Yield between chunks, so that other tasks, such as the next write, are not starved.
-            // Revisions published meanwhile are notified together in the next round.
-            for chunk in to_wake.chunks(WATCH_FAN_OUT_INLINE_MAX) {
-                for stream in chunk {
-                    stream.wake();
-                }
-                tokio::task::yield_now().await;
-            }
-        }
     }
 
     /// Called after a snapshot at `revision` was installed. The skipped revisions were never
@@ -167,12 +151,20 @@ impl Hub {
 
     /// Wakes the notified streams, or leaves that to [`Hub::run_fan_out`] if there are many.
     fn wake(&self, streams: &mut Streams) {
+        self.hand_over_crowds(streams);
         match streams.subscriptions.to_wake.len() {
             0 => {}
             count if count <= WATCH_FAN_OUT_INLINE_MAX => {
                 streams.subscriptions.take_to_wake().iter().for_each(|stream| stream.wake());
             }
             _ => self.fan_out_needed.notify_one(),
+        }
+    }
+
+    /// Leaves the notified crowds to [`Hub::run_crowds`].
+    fn hand_over_crowds(&self, streams: &Streams) {
+        if !streams.subscriptions.crowds_to_wake.is_empty() {
+            self.crowds_notified.notify_one();
         }
     }
 
@@ -394,7 +386,7 @@ mod tests {
 
     use super::*;
 
-    fn revision(revision: i64, key: &str) -> Arc<RevisionEvents> {
+    pub(super) fn revision(revision: i64, key: &str) -> Arc<RevisionEvents> {
         let kv =
             KeyValue { key: key.to_owned().into(), mod_revision: revision, ..Default::default() };
         let event = Event { kv: Some(kv), ..Default::default() };

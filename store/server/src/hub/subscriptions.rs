@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 
 use futures::task::AtomicWaker;
 use kijabi_machine::KeyRange;
+use kijabi_store_base::limits::WATCH_FAN_OUT_INLINE_MAX;
 
 use crate::base::sync::AtomicI64;
 
@@ -42,6 +43,8 @@ pub(crate) struct Subscriptions {
     pass: u64,
     /// Notified streams that have not been woken yet.
     pub(crate) to_wake: Vec<Arc<StreamNotifier>>,
+    /// The same for ranges that many streams watch.
+    pub(crate) crowds_to_wake: Vec<Arc<StreamNotifier>>,
 }
 
 /// The watched prefixes of one length.
@@ -255,8 +258,11 @@ impl Subscriptions {
     /// Notifies the watchers of `key` of a change at `revision`. Streams already notified in this
     /// pass will see it anyway.
     pub(crate) fn notify(&mut self, key: &[u8], revision: i64) {
-        self.subscribers
-            .visit(key, |subscribers| subscribers.notify(self.pass, revision, &mut self.to_wake));
+        self.subscribers.visit(key, |subscribers| {
+            let is_crowd = subscribers.streams.len() > WATCH_FAN_OUT_INLINE_MAX;
+            let to_wake = if is_crowd { &mut self.crowds_to_wake } else { &mut self.to_wake };
+            subscribers.notify(self.pass, revision, to_wake);
+        });
     }
 
     /// Takes the notified streams, which the caller must wake.

@@ -192,6 +192,7 @@ fn run_store(
     );
     tasks::spawn_until("standing", stop.clone(), observer);
     tasks::spawn_until("watch-fan-out", stop.clone(), Arc::clone(hub).run_fan_out());
+    tasks::spawn_until("watch-crowds", stop.clone(), Arc::clone(hub).run_crowds());
     let size = run_housekeeping(opened, stop);
     background::spawn_all(stop, &store, applier, hooks.compaction(), compacted, fatal.clone());
     (store, size, read_quorum)

@@ -15,6 +15,7 @@ use kijabi_proto::mvccpb::{Event, KeyValue};
 use kijabi_store_base::limits::WATCH_FAN_OUT_INLINE_MAX;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
+use tokio::runtime::Builder;
 
 use super::{Session, WatchSource, cancel, create, progress, request, take_responses};
 use crate::hub::Hub;
@@ -115,7 +116,11 @@ fn apply(member: &Member, ends: &Ends, rng: &mut SmallRng) {
 
 /// Also evicts events, as the member's timer does.
 fn fan_out(member: &Member, ends: &Ends, rng: &mut SmallRng) {
-    let mut task = pin!(Arc::clone(&member.hub).run_fan_out());
+    // On a stopped clock no round takes time, so a seed replays exactly.
+    let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let _entered = runtime.enter();
+    let crowds = Arc::clone(&member.hub).run_crowds();
+    let mut task = pin!(futures::future::join(Arc::clone(&member.hub).run_fan_out(), crowds));
     poll_until(&ends.applied, |context| {
         (0..rng.random_range(0..3)).for_each(|_| member.hub.evict_old());
         assert!(task.as_mut().poll(context).is_pending());
