@@ -164,7 +164,7 @@ impl Machine {
         self.mvcc.state()
     }
 
-    /// A job that evicts the cached records that were not read since the last one. It needs no lock.
+    /// A job that evicts the cached records that were not used since the last one. It needs no lock.
     pub fn cache_eviction(&self) -> impl FnOnce() + use<> {
         self.mvcc.cache_eviction()
     }

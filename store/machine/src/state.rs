@@ -134,6 +134,12 @@ pub trait StateReader: StateView + Send + Sync + 'static {
         self.scan_rows(Wanted::Heads, from, to, visit)
     }
 
+    /// Like [`StateView::get_record`], for a record that will not be read again and need not be
+    /// cached.
+    fn get_record_once(&self, key: &[u8], large: bool) -> Result<Option<Bytes>, StateError> {
+        self.get_record(key, large)
+    }
+
     /// The memory that a cache of this backend's records may use.
     fn cache_bytes_max(&self) -> usize {
         limits::STATE_BLOCK_CACHE_BYTES

@@ -528,6 +528,12 @@ impl StateReader for State {
         self.scan_family(self.family(Table::Key), (from, to), scan, visit)
     }
 
+    fn get_record_once(&self, key: &[u8], large: bool) -> Result<Option<Bytes>, StateError> {
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        self.get_record_with(key, large, &options)
+    }
+
     fn cache_bytes_max(&self) -> usize {
         SIZES.cache_bytes
     }

@@ -47,6 +47,19 @@ fn a_view_keeps_the_records_that_it_began_with() {
 }
 
 #[test]
+fn a_record_that_is_read_once_stays_out_of_the_block_cache() {
+    let dir = tempfile::tempdir().unwrap();
+    let (state, value) = (State::open(dir.path()).unwrap(), "x".repeat(3_000));
+    state.write(&batch(&[("a", &value)])).unwrap();
+    state.flush().unwrap();
+    let before = state.cached_bytes();
+    assert_eq!(state.get_record_once(b"a", false).unwrap().unwrap(), value);
+    assert!(state.cached_bytes() < before + value.len());
+    state.get_record(b"a", false).unwrap();
+    assert!(state.cached_bytes() > before + value.len());
+}
+
+#[test]
 fn cold_blocks_are_evicted() {
     let dir = tempfile::tempdir().unwrap();
     let state = State::open(dir.path()).unwrap();

@@ -1,12 +1,14 @@
-//! A cache of the small records that clients read. Rows are immutable, so an entry is never stale.
+//! A cache of the small records that clients read, and of those that the next overwrite will need
+//! as its previous value. Rows are immutable, so an entry is never stale.
 //!
-//! A full cache admits nothing until unused entries are evicted. Sweeps over a larger store thus
-//! keep their hits, and pay for no insertions.
+//! A full cache admits no reader's record until unused entries are evicted. Sweeps over a larger
+//! store thus keep their hits, and pay for no insertions.
 
 use std::ops::DerefMut;
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 
+use bytes::Bytes;
 use hashbrown::HashTable;
 
 use super::row::Row;
@@ -14,9 +16,14 @@ use crate::digest::mix;
 use crate::state::is_large;
 use crate::sync::{AtomicBool, AtomicUsize, RwLock};
 
-const SHARDS: usize = 64;
+/// Few in unit tests, so that their rows meet.
+const SHARDS: usize = if cfg!(test) { 2 } else { 64 };
 /// An entry's share of its table, and the allocator's rounding.
-const ENTRY_OVERHEAD_BYTES: usize = 80;
+const ENTRY_OVERHEAD_BYTES: usize = 96;
+/// A larger record would displace too many others.
+const WRITTEN_RECORD_BYTES_MAX: usize = 256 << 10;
+/// The buckets in which a write looks for entries to displace.
+const DISPLACED_MAX: usize = 8;
 
 pub(super) struct RecordCache {
     shards: [Shard; SHARDS],
@@ -34,7 +41,9 @@ struct Entry {
     sub: u32,
     /// Whether it was read since the last eviction.
     is_used: AtomicBool,
-    record: Box<[u8]>,
+    /// Whether it was written since the last eviction.
+    is_fresh: bool,
+    record: Bytes,
 }
 
 fn hash(main: i64, sub: u32) -> u64 {
@@ -42,6 +51,10 @@ fn hash(main: i64, sub: u32) -> u64 {
 }
 
 impl Entry {
+    fn new(row: Row, record: Bytes, is_fresh: bool) -> Self {
+        Self { main: row.main, sub: row.sub, is_used: false.into(), is_fresh, record }
+    }
+
     fn is(&self, row: Row) -> bool {
         (self.main, self.sub) == (row.main, row.sub)
     }
@@ -89,7 +102,47 @@ impl RecordCache {
 
     /// Returns false if the record is large or already cached, or if the cache is full.
     pub(super) fn insert(&self, row: Row, record: &[u8]) -> bool {
-        if is_large(record.len() as u64) || self.bytes() >= self.bytes_max {
+        !is_large(record.len() as u64)
+            && self.add(row, || Entry::new(row, Bytes::copy_from_slice(record), false))
+    }
+
+    /// Keeps a record for the next overwrite of its key. `missed` is the row that it replaces, if
+    /// that was not cached and so has left no room.
+    pub(super) fn insert_written(&self, row: Row, record: &Bytes, missed: Option<Row>) {
+        if record.len() <= WRITTEN_RECORD_BYTES_MAX
+            && missed.is_none_or(|missed| self.make_room(missed))
+        {
+            self.add(row, || Entry::new(row, record.clone(), true));
+        }
+    }
+
+    /// Whether the successor of `missed` may enter. The last quarter of the cache is left to readers,
+    /// so from there on it must displace entries that no client reads.
+    ///
+    /// Those must be older than `missed`: their keys have waited longer for an overwrite than this one
+    /// did. Busy keys thus replace idle ones, but keys that take turns do not chase each other out.
+    fn make_room(&self, missed: Row) -> bool {
+        if self.bytes() < self.bytes_max / 4 * 3 {
+            return true;
+        }
+        let (shard, hash) = self.shard(missed);
+        let mut table = shard.write();
+        let (buckets, mut freed) = (table.num_buckets(), 0);
+        let first = hash as usize % buckets;
+        for bucket in first..first + DISPLACED_MAX {
+            if let Ok(entry) = table.get_bucket_entry(bucket % buckets)
+                && entry.get().main < missed.main
+                && !entry.get().is_used.load(Relaxed)
+            {
+                freed += entry.remove().0.bytes();
+            }
+        }
+        self.bytes.fetch_sub(freed, Relaxed);
+        freed > 0
+    }
+
+    fn add(&self, row: Row, entry: impl FnOnce() -> Entry) -> bool {
+        if self.bytes() >= self.bytes_max {
             return false;
         }
         let (shard, hash) = self.shard(row);
@@ -97,27 +150,29 @@ impl RecordCache {
         if table.find(hash, |entry| entry.is(row)).is_some() {
             return false;
         }
-        let entry =
-            Entry { main: row.main, sub: row.sub, is_used: false.into(), record: record.into() };
+        let entry = entry();
         self.bytes.fetch_add(entry.bytes(), Relaxed);
         table.insert_unique(hash, entry, Entry::hash);
         true
     }
 
-    /// Returns whether the row was cached.
-    pub(super) fn remove(&self, row: Row) -> bool {
+    /// Returns the record, if it was cached.
+    pub(super) fn remove(&self, row: Row) -> Option<Bytes> {
         let (shard, hash) = self.shard(row);
         let mut table = shard.write();
-        let Ok(entry) = table.find_entry(hash, |entry| entry.is(row)) else { return false };
-        self.bytes.fetch_sub(entry.remove().0.bytes(), Relaxed);
-        true
+        let (entry, _) = table.find_entry(hash, |entry| entry.is(row)).ok()?.remove();
+        self.bytes.fetch_sub(entry.bytes(), Relaxed);
+        Some(entry.record)
     }
 
-    /// Evicts the records that were not read since the previous call.
+    /// Evicts the records that were neither read nor kept for an overwrite since the previous call.
     pub(super) fn evict_unused(&self) {
         for shard in &self.shards {
             let mut table = shard.write();
-            let unused = table.extract_if(|entry| !std::mem::take(entry.is_used.get_mut()));
+            let unused = table.extract_if(|entry| {
+                let was_fresh = std::mem::take(&mut entry.is_fresh);
+                !std::mem::take(entry.is_used.get_mut()) && !was_fresh
+            });
             self.bytes.fetch_sub(unused.map(|entry| entry.bytes()).sum(), Relaxed);
             table.shrink_to_fit(Entry::hash);
         }
@@ -154,6 +209,8 @@ mod tests {
         List,
         /// Replaces a row by the next, as a put does.
         Overwrite(u32),
+        /// The same while a watcher wants the previous value.
+        Watched(u32),
         Evict,
     }
 
@@ -179,9 +236,15 @@ mod tests {
                 assert_eq!(got, (0..ROWS).map(|at| (at, record(at))).collect::<Vec<_>>());
             }
             Step::Overwrite(at) => {
-                if records.cache.remove(row(at)) {
+                if records.cache.remove(row(at)).is_some() {
                     records.cache.insert(row(at + 1), &record(at + 1));
                 }
+            }
+            Step::Watched(at) => {
+                let previous = records.cache.remove(row(at));
+                let missed = previous.is_none().then(|| row(at));
+                assert!(previous.is_none_or(|previous| previous == record(at)));
+                records.cache.insert_written(row(at + 1), &record(at + 1).into(), missed);
             }
             Step::Evict => records.cache.evict_unused(),
         }
@@ -211,8 +274,17 @@ mod tests {
 
     #[test]
     fn a_get_and_an_overwrite_of_its_row_may_meet_anywhere() {
-        let steps = || vec![vec![Step::Get(0)], vec![Step::Get(0), Step::Overwrite(0)]];
-        exhaustive(2, move || check(steps())).unwrap();
+        for write in [Step::Overwrite(0), Step::Watched(0)] {
+            let steps = move || vec![vec![Step::Get(0)], vec![Step::Get(0), write]];
+            exhaustive(2, move || check(steps())).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_get_and_a_write_that_displaces_its_row_may_meet_anywhere() {
+        // The first four leave no room for the last, which is newer than all of them.
+        let writes = || [0, 8, 3, 2, 7].map(Step::Watched).to_vec();
+        exhaustive(2, move || check(vec![vec![Step::Get(0), Step::Get(4)], writes()])).unwrap();
     }
 
     #[test]
@@ -222,7 +294,8 @@ mod tests {
             let mut step = |_| match rng.random_range(0..10) {
                 0 => Step::Evict,
                 1 => Step::List,
-                2..5 => Step::Overwrite(rng.random_range(0..ROWS)),
+                2 => Step::Overwrite(rng.random_range(0..ROWS)),
+                3..6 => Step::Watched(rng.random_range(0..ROWS)),
                 _ => Step::Get(rng.random_range(0..ROWS)),
             };
             check((0..4).map(|_| (0..5).map(&mut step).collect()).collect());
@@ -232,13 +305,14 @@ mod tests {
 
     #[test]
     fn a_full_cache_admits_records_again_once_unused_ones_are_evicted() {
-        let (cache, row) = (RecordCache::new(300), |sub| Row::new(7, sub, false));
+        let (cache, row) =
+            (RecordCache::new(3 * (20 + ENTRY_OVERHEAD_BYTES)), |sub| Row::new(7, sub, false));
         let insert = |sub| cache.insert(row(sub), &[sub as u8; 20]);
         assert_eq!([0, 0, 1, 2, 3].map(insert), [true, false, true, true, false]);
         assert_eq!(cache.get(row(1), |record| record[0]), Some(1));
         cache.evict_unused();
         assert_eq!([1, 3].map(insert), [false, true]);
-        assert_eq!([2, 3].map(|sub| cache.remove(row(sub))), [false, true]);
+        assert_eq!([2, 3].map(|sub| cache.remove(row(sub)).is_some()), [false, true]);
         cache.evict_unused();
         assert_eq!(cache.bytes(), 0);
     }

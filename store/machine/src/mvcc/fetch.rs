@@ -52,7 +52,7 @@ impl Records<'_> {
         visit: &mut dyn FnMut(usize, Option<&[u8]>),
     ) -> Result<(), StateError> {
         let mut is_missing = |&(row, at): &(Row, usize)| {
-            row.large.0 || self.cache.get(row, |record| visit(at, Some(record))).is_none()
+            self.cache.get(row, |record| visit(at, Some(record))).is_none()
         };
         let mut missing: Vec<_> = rows.zip(0..).filter(&mut is_missing).collect();
         if self.reads_ahead() {

@@ -230,19 +230,28 @@ impl Mvcc {
 
     /// Reads and decodes one record.
     pub(crate) fn record(&self, row: Row) -> Result<KeyValue, StateError> {
-        self.record_from(self.stored(), row)
+        self.record_from(row, || self.stored().get(row))
     }
 
     /// The same for a record that clients may ask for again, which is therefore cached.
     pub(crate) fn record_for_client(&self, row: Row) -> Result<KeyValue, StateError> {
-        self.record_from(Records { fills: true, ..self.stored() }, row)
+        self.record_from(row, || Records { fills: true, ..self.stored() }.get(row))
     }
 
-    fn record_from(&self, records: Records<'_>, row: Row) -> Result<KeyValue, StateError> {
+    /// The same for a record that is being overwritten, and was not in the cache.
+    pub(super) fn record_once(&self, row: Row) -> Result<KeyValue, StateError> {
+        self.record_from(row, || self.state.get_record_once(&row.key(), row.large.0))
+    }
+
+    fn record_from(
+        &self,
+        row: Row,
+        read: impl FnOnce() -> Result<Option<Bytes>, StateError>,
+    ) -> Result<KeyValue, StateError> {
         if let Some(record) = self.in_overlay(row) {
             return decode(record);
         }
-        match records.get(row)? {
+        match read()? {
             Some(record) => decode(record),
             None => Err(StateError(format!("no record of {row:?}, which the index names"))),
         }

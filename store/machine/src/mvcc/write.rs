@@ -14,7 +14,7 @@ use prost::{Message as _, encoding};
 use super::history::delete_event;
 use super::key_range::KeyRange;
 use super::row::Row;
-use super::store::Mvcc;
+use super::store::{Mvcc, decode};
 use crate::id::LeaseId;
 use crate::lease::Leases;
 use crate::outcome::RevisionEvents;
@@ -96,8 +96,10 @@ impl<'a> WriteTxn<'a> {
         want_prev: bool,
     ) -> Result<Option<KeyValue>, StateError> {
         let current = self.machine.mvcc_mut().index.get_for_update(key);
+        let cached = current.and_then(|current| self.machine.mvcc().cache.remove(current.row));
+        let was_cached = cached.is_some();
         let previous = match current {
-            Some(current) => self.previous(current.row, want_prev)?,
+            Some(current) => self.previous(current.row, cached, want_prev, Mvcc::record_once)?,
             None => None,
         };
         let row = self.next_row(false);
@@ -114,7 +116,10 @@ impl<'a> WriteTxn<'a> {
         let record = Bytes::from(kv.encode_to_vec());
         self.machine.mvcc_mut().index.record(key, row, record.len(), created, version);
         let cache = &self.machine.mvcc().cache;
-        if current.is_some_and(|current| cache.remove(current.row)) {
+        // A key that is only created may never be written again, so it takes no room yet.
+        if let Some(current) = current.filter(|_| previous.is_some()) {
+            cache.insert_written(row, &record, (!was_cached).then_some(current.row));
+        } else if was_cached {
             cache.insert(row, &record);
         }
         let kv = slice_from_record(&record, &kv);
@@ -141,8 +146,9 @@ impl<'a> WriteTxn<'a> {
         });
         let mut deleted = Deleted { count: keys.len(), previous: Vec::new() };
         for (key, row) in keys {
-            let previous = self.previous(row, want_prev)?;
-            self.machine.mvcc().cache.remove(row);
+            let cached = self.machine.mvcc().cache.remove(row);
+            // Keys that are deleted together often share the backend's blocks.
+            let previous = self.previous(row, cached, want_prev, Mvcc::record)?;
             self.delete(key, previous.clone())?;
             deleted.previous.extend(previous.filter(|_| want_prev));
         }
@@ -167,15 +173,21 @@ impl<'a> WriteTxn<'a> {
 
     /// Reads a value that is about to be replaced. Unless the client requested it, it is read only
     /// within the entry's `prev_kv` budget; watchers can fetch the rest from history.
-    fn previous(&mut self, row: Row, want_prev: bool) -> Result<Option<KeyValue>, StateError> {
+    fn previous(
+        &mut self,
+        row: Row,
+        cached: Option<Bytes>,
+        want_prev: bool,
+        read: fn(&Mvcc, Row) -> Result<KeyValue, StateError>,
+    ) -> Result<Option<KeyValue>, StateError> {
         if !want_prev && self.machine.mvcc().prev_kv_bytes_left == 0 {
             self.previous_left_out = true;
             return Ok(None);
         }
-        if row.large.0 {
+        if row.large.0 && cached.is_none() {
             self.machine.pause();
         }
-        let previous = self.machine.mvcc().record(row)?;
+        let previous = cached.map_or_else(|| read(self.machine.mvcc(), row), decode)?;
         let bytes = previous.key.len() + previous.value.len();
         self.machine.mvcc_mut().prev_kv_bytes_left =
             self.machine.mvcc().prev_kv_bytes_left.saturating_sub(bytes);

@@ -3,89 +3,34 @@
 #![allow(clippy::unwrap_used, reason = "a test may")]
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use kijabi_machine::state::{MemoryState, StateError, StateReader, StateView, Table, VisitPair};
-use kijabi_machine::{Applied, Error, Machine, Outcome, RevisionEvents, Settings};
+use kijabi_machine::{Applied, Error, Outcome, RevisionEvents};
+use kijabi_proto::command::LeaseRevokeMany;
 use kijabi_proto::command::command::Request;
-use kijabi_proto::command::{Batch, Command, LeaseRevokeMany};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::request_op::Request as Op;
 use kijabi_store_base::limits::{ANSWER_BYTES_MAX, EVENT_PREVIOUS_BYTES_MAX};
 
-/// A backend that counts the bytes read from it.
-#[derive(Default)]
-struct Counting {
-    state: MemoryState,
-    read: AtomicUsize,
-}
-
-impl StateView for Counting {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        let value = self.state.get(table, key)?;
-        self.read.fetch_add(value.as_ref().map_or(0, Bytes::len), Ordering::Relaxed);
-        Ok(value)
-    }
-
-    fn scan(
-        &self,
-        table: Table,
-        from: &[u8],
-        to: Option<&[u8]>,
-        visit: &mut VisitPair<'_>,
-    ) -> Result<(), StateError> {
-        self.state.scan(table, from, to, visit)
-    }
-}
-
-impl StateReader for Counting {
-    fn with_view(&self, read: &mut dyn FnMut(&dyn StateView)) {
-        read(self);
-    }
-}
+use crate::support::counted::Fixture;
 
 const VALUE_BYTES: usize = 64 << 10;
 
-struct Fixture {
-    state: Arc<Counting>,
-    machine: Machine,
-    index: u64,
-}
-
-impl Fixture {
-    /// Keys with values of 64 KiB each, twice what any budget allows.
-    fn new(lease: i64) -> Self {
-        let state = Arc::new(Counting::default());
-        let machine = Machine::open(Arc::clone(&state) as _, Settings::default()).unwrap();
-        let mut fixture = Self { state, machine, index: 0 };
-        if lease != 0 {
-            let grant = pb::LeaseGrantRequest { id: lease, ttl: 60 };
-            fixture.apply(vec![Request::LeaseGrant(grant)]);
-        }
-        let value = Bytes::from(vec![7; VALUE_BYTES]);
-        for number in 0..2 * ANSWER_BYTES_MAX / VALUE_BYTES {
-            let key = format!("k{number:06}").into();
-            let put = pb::PutRequest { key, value: value.clone(), lease, ..Default::default() };
-            fixture.apply(vec![Request::Put(put)]);
-        }
-        fixture.state.read.store(0, Ordering::Relaxed);
-        fixture
+/// Keys with values of 64 KiB each, twice what any budget allows.
+fn filled(lease: i64) -> Fixture {
+    let mut fixture = Fixture::empty();
+    if lease != 0 {
+        let grant = pb::LeaseGrantRequest { id: lease, ttl: 60 };
+        fixture.apply(vec![Request::LeaseGrant(grant)]);
     }
-
-    fn apply(&mut self, requests: Vec<Request>) -> Applied {
-        self.index += 1;
-        let command = |request| Command { request: Some(request), ..Default::default() };
-        let batch =
-            Batch { commands: requests.into_iter().map(command).collect(), ..Batch::default() };
-        let applied = self.machine.apply(0, self.index, 1, &batch).unwrap();
-        self.state.state.write(&applied.state);
-        applied
+    let value = Bytes::from(vec![7; VALUE_BYTES]);
+    for number in 0..2 * ANSWER_BYTES_MAX / VALUE_BYTES {
+        let key = format!("k{number:06}").into();
+        let put = pb::PutRequest { key, value: value.clone(), lease, ..Default::default() };
+        fixture.apply(vec![Request::Put(put)]);
     }
-
-    fn read_bytes(&self) -> usize {
-        self.state.read.swap(0, Ordering::Relaxed)
-    }
+    fixture.read_bytes();
+    fixture
 }
 
 fn delete_all(prev_kv: bool) -> pb::DeleteRangeRequest {
@@ -108,7 +53,7 @@ fn assert_bounded(fixture: &Fixture, applied: &Applied) {
 
 #[test]
 fn huge_delete_stays_within_the_prev_kv_budget_and_history_has_the_rest() {
-    let mut fixture = Fixture::new(0);
+    let mut fixture = filled(0);
     let keys = fixture.machine.key_count();
     let applied = fixture.apply(vec![Request::DeleteRange(delete_all(false))]);
     assert!(
@@ -134,7 +79,7 @@ fn huge_delete_stays_within_the_prev_kv_budget_and_history_has_the_rest() {
 
 #[test]
 fn revoking_leases_of_huge_values_reads_no_more_than_the_budget() {
-    let mut fixture = Fixture::new(7);
+    let mut fixture = filled(7);
     let revoke = Request::LeaseRevokeMany(LeaseRevokeMany { ids: vec![7], lease_ms: 0 });
     let applied = fixture.apply(vec![revoke]);
     assert_bounded(&fixture, &applied);
@@ -144,7 +89,7 @@ fn revoking_leases_of_huge_values_reads_no_more_than_the_budget() {
 /// The budget is per entry, not per command.
 #[test]
 fn many_overwrites_in_one_entry_share_the_budget() {
-    let mut fixture = Fixture::new(0);
+    let mut fixture = filled(0);
     let puts = (0..2 * ANSWER_BYTES_MAX / VALUE_BYTES).map(|number| {
         let key = format!("k{number:06}").into();
         Request::Put(pb::PutRequest { key, value: "v".into(), ..Default::default() })
@@ -156,7 +101,7 @@ fn many_overwrites_in_one_entry_share_the_budget() {
 /// Every member builds the response during apply, so it must be rejected before any write.
 #[test]
 fn oversized_response_is_rejected_before_any_write() {
-    let mut fixture = Fixture::new(0);
+    let mut fixture = filled(0);
     let before = (fixture.machine.revision(), fixture.machine.key_count());
     let range = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
     let first = pb::PutRequest { key: "first".into(), ..Default::default() };

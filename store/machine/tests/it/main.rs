@@ -4,6 +4,7 @@
 
 mod auth;
 mod bounds;
+mod cached;
 mod indexed;
 mod model;
 mod reads;

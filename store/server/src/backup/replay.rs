@@ -40,6 +40,7 @@ pub(super) fn replay(
     minor: u64,
 ) -> Result<u64, BackupError> {
     let mut machine = Machine::open(Arc::clone(state) as _, Settings::default())?;
+    machine.tell_previous(false);
     let mut count = 0;
     for entry in log_tail::read(first, wal.entries()) {
         let entry = entry?;
