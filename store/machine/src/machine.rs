@@ -304,6 +304,17 @@ impl Machine {
         self.leases.ids()
     }
 
+    /// Whether the leader should call [`Self::leases_reindex`] before it looks for expired leases.
+    pub fn is_lease_reindex_due(&self, now_ms: u64) -> bool {
+        self.leases.is_reindex_due(now_ms)
+    }
+
+    /// Takes at most `max` renewed leases out of the way of [`Self::leases_expired`], which is
+    /// otherwise slow. It changes no deadline and no replicated state.
+    pub fn leases_reindex(&mut self, now_ms: u64, max: usize) {
+        self.leases.reindex(now_ms, max);
+    }
+
     /// At most `max` leases that have expired: propose them as one `LeaseRevokeMany`. They are
     /// listed again until they are revoked.
     pub fn leases_expired(&self, now_ms: u64, max: usize) -> Vec<LeaseId> {

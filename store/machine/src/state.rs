@@ -19,7 +19,7 @@ pub enum Table {
     Key,
     /// Metadata such as the applied index and term and the compact revision.
     Meta,
-    /// Lease id (8 bytes BE) to its record.
+    /// Lease id (8 bytes BE) to its record. It is made for writes: a lookup can cost as much as a scan.
     Lease,
     /// Alarms, members and auth, each under its own key prefix.
     Cluster,

@@ -143,9 +143,9 @@ impl State {
         corruption::check_logs(path)?;
         let cache = Cache::new_lru_cache(SIZES.cache_bytes);
         let compactions = Compactions::at_start(path);
-        let families = FAMILIES
-            .into_iter()
-            .map(|name| ColumnFamilyDescriptor::new(name, family_options(&cache, compactions)));
+        let families = FAMILIES.into_iter().map(|name| {
+            ColumnFamilyDescriptor::new(name, family_options(name, &cache, compactions))
+        });
         let db = if read_only {
             DB::open_cf_descriptors_read_only(options, path, families, false)
         } else {

@@ -1,6 +1,7 @@
 //! RocksDB options for the state.
 
-use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, Options};
+use kijabi_machine::state::Table;
+use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, MemtableFactory, Options};
 
 use super::Compactions;
 use super::sizing::SIZES;
@@ -41,7 +42,7 @@ pub(super) fn database_options() -> Options {
     options
 }
 
-pub(super) fn family_options(cache: &Cache, compactions: Compactions) -> Options {
+pub(super) fn family_options(name: &str, cache: &Cache, compactions: Compactions) -> Options {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
     blocks.set_bloom_filter(10.0, false);
@@ -60,6 +61,11 @@ pub(super) fn family_options(cache: &Cache, compactions: Compactions) -> Options
     options.set_max_compaction_bytes(JOB_BYTES);
     options.set_write_buffer_size(SIZES.write_buffer_bytes);
     options.set_max_write_buffer_number(MEMTABLES_MAX);
+    if name == Table::Lease.name() {
+        // Each renewal rewrites a row, and an append costs a fifth of a skip list's insertion. In
+        // return every read sorts the memtable, so this table must only be scanned, and forwards.
+        options.set_memtable_factory(MemtableFactory::Vector);
+    }
     // Keep the base level small: deletions make each new file overlap all of it, forcing a rewrite.
     options.set_max_bytes_for_level_base(4 * SIZES.write_buffer_bytes as u64);
     options.set_level_compaction_dynamic_level_bytes(true);

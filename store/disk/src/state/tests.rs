@@ -59,6 +59,46 @@ fn a_record_that_is_read_once_stays_out_of_the_block_cache() {
     assert!(state.cached_bytes() > before + value.len());
 }
 
+/// The memtable of this table is unsorted.
+#[test]
+fn scans_of_leases_find_the_last_write_of_each_in_order() {
+    let leases = |view: &dyn kijabi_machine::state::StateView| {
+        let mut rows = Vec::new();
+        let mut visit = |key: &[u8], value: &[u8]| {
+            rows.push((key[0], value[0]));
+            ControlFlow::Continue(())
+        };
+        view.scan(Table::Lease, &[2], None, &mut visit).unwrap();
+        rows
+    };
+    let write = |state: &State, rounds: std::ops::Range<u8>, revoked: u8| {
+        for round in rounds {
+            let mut batch = StateBatch::default();
+            for id in [4, 1, 2, 3] {
+                batch.put(Table::Lease, [id], vec![round]);
+            }
+            batch.delete(Table::Lease, [revoked]);
+            state.write(&batch).unwrap();
+        }
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let state = State::open(dir.path()).unwrap();
+    write(&state, 0..50, 3);
+    let view = state.view();
+    write(&state, 50..100, 4);
+    for _ in ["in the memtable", "in a file"] {
+        assert_eq!(leases(&view), [(2, 49), (4, 49)]);
+        assert_eq!(leases(&state), [(2, 99), (3, 99)]);
+        state.flush().unwrap();
+    }
+    write(&state, 100..150, 2);
+    assert_eq!(leases(&state), [(3, 149), (4, 149)]);
+    drop(view);
+    state.flush().unwrap();
+    drop(state);
+    assert_eq!(leases(&State::open(dir.path()).unwrap()), [(3, 149), (4, 149)]);
+}
+
 #[test]
 fn cold_blocks_are_evicted() {
     let dir = tempfile::tempdir().unwrap();

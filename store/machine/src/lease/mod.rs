@@ -33,13 +33,23 @@ struct Lease {
     observed_ms: i64,
     /// The expiry, not counting the extension after a leader change.
     deadline_ms: i64,
+    /// Its place in [`Leases::by_deadline`]; never later than `deadline_ms`.
+    indexed_ms: i64,
     keys: BTreeSet<Arc<[u8]>>,
 }
 
 impl Lease {
     fn new(ttl_seconds: i64, renewed_ms: i64, observed_ms: i64) -> Self {
         let deadline_ms = observed_ms.saturating_add(milliseconds(ttl_seconds));
-        Self { ttl_seconds, renewed_ms, observed_ms, deadline_ms, keys: BTreeSet::new() }
+        let keys = BTreeSet::new();
+        Self { ttl_seconds, renewed_ms, observed_ms, deadline_ms, indexed_ms: deadline_ms, keys }
+    }
+
+    /// Moves the lease to its present deadline in the index.
+    fn reindex(&mut self, id: LeaseId, by_deadline: &mut BTreeSet<(i64, LeaseId)>) {
+        by_deadline.remove(&(self.indexed_ms, id));
+        self.indexed_ms = self.deadline_ms;
+        by_deadline.insert((self.indexed_ms, id));
     }
 
     fn record(&self, id: LeaseId) -> Vec<u8> {
@@ -65,6 +75,9 @@ pub(crate) struct Leases {
     primary: Option<Primary>,
     by_id: BTreeMap<LeaseId, Lease>,
     by_key: BTreeMap<Arc<[u8]>, LeaseId>,
+    /// The earliest time at which each lease can expire. A renewal leaves it alone, because a move
+    /// would cost more than the rest of its work here. Only the leader moves a lease, once that time
+    /// has come ([`Self::reindex`]).
     by_deadline: BTreeSet<(i64, LeaseId)>,
     /// Leases granted since the last stamp.
     unstamped: BTreeSet<LeaseId>,
@@ -110,7 +123,8 @@ impl Leases {
             return;
         }
         for (id, lease) in &self.by_id {
-            holds!(self.by_deadline.contains(&(lease.deadline_ms, *id)), "{id:?}");
+            holds!(self.by_deadline.contains(&(lease.indexed_ms, *id)), "{id:?}");
+            holds!(lease.indexed_ms <= lease.deadline_ms, "{id:?}");
             holds!(lease.renewed_ms <= lease.observed_ms, "{id:?}");
             holds!(lease.keys.iter().all(|key| self.of_key(key) == *id && is_live(key)), "{id:?}");
         }
@@ -193,10 +207,8 @@ impl Leases {
         let lag_ms = stamp_ms.saturating_sub(self.clock.at(now_ms));
         for id in std::mem::take(&mut self.unstamped) {
             if let Some(lease) = self.by_id.get_mut(&id).filter(|_| lag_ms > 0) {
-                self.by_deadline.remove(&(lease.deadline_ms, id));
                 lease.observed_ms = lease.observed_ms.saturating_add(lag_ms);
                 lease.deadline_ms = lease.deadline_ms.saturating_add(lag_ms);
-                self.by_deadline.insert((lease.deadline_ms, id));
             }
         }
         if self.clock.stamp(now_ms, stamp_ms) {
@@ -217,12 +229,14 @@ impl Leases {
         batch: &mut StateBatch,
     ) -> Option<i64> {
         let lease = self.by_id.get_mut(&id)?;
-        let observed_ms = self.clock.at(now_ms);
-        let keys = std::mem::take(&mut lease.keys);
-        self.by_deadline.remove(&(lease.deadline_ms, id));
-        *lease =
-            Lease { keys, ..Lease::new(lease.ttl_seconds, self.clock.logged_ms(), observed_ms) };
-        self.by_deadline.insert((lease.deadline_ms, id));
+        lease.renewed_ms = self.clock.logged_ms();
+        lease.observed_ms = self.clock.at(now_ms);
+        lease.deadline_ms = lease.observed_ms.saturating_add(milliseconds(lease.ttl_seconds));
+        // A restart overestimates deadlines, a follower's clock is set back, and a standby's TTL
+        // may shrink.
+        if lease.deadline_ms < lease.indexed_ms {
+            lease.reindex(id, &mut self.by_deadline);
+        }
         batch.put(Table::Lease, row_key(id), lease.record(id));
         Some(lease.ttl_seconds)
     }
@@ -265,7 +279,7 @@ impl Leases {
         batch: &mut StateBatch,
     ) -> Result<BTreeSet<Arc<[u8]>>, Error> {
         let lease = self.by_id.remove(&id).ok_or(Error::LeaseNotFound)?;
-        self.by_deadline.remove(&(lease.deadline_ms, id));
+        self.by_deadline.remove(&(lease.indexed_ms, id));
         self.unstamped.remove(&id);
         batch.delete(Table::Lease, row_key(id));
         Ok(lease.keys)
@@ -334,22 +348,50 @@ impl Leases {
 
     /// All leases by deadline, then by id.
     pub(crate) fn ids(&self) -> Vec<LeaseId> {
-        self.by_deadline.iter().map(|(_, id)| *id).collect()
+        by_expiry(self.by_id.iter())
+    }
+
+    /// Whether [`Self::expired`] would first have to pass over a renewed lease.
+    pub(crate) fn is_reindex_due(&self, now_ms: u64) -> bool {
+        self.by_deadline.first().is_some_and(|(indexed_ms, id)| {
+            *indexed_ms <= self.clock.at(now_ms)
+                && self.by_id.get(id).is_some_and(|lease| *indexed_ms < lease.deadline_ms)
+        })
+    }
+
+    /// Moves at most `max` renewed leases from the front of the index to their deadlines.
+    pub(crate) fn reindex(&mut self, now_ms: u64, max: usize) {
+        for _ in 0..max {
+            if self.is_reindex_due(now_ms)
+                && let Some(&(_, id)) = self.by_deadline.first()
+                && let Some(lease) = self.by_id.get_mut(&id)
+            {
+                lease.reindex(id, &mut self.by_deadline);
+            } else {
+                return;
+            }
+        }
     }
 
     /// At most `max` expired leases.
     pub(crate) fn expired(&self, now_ms: u64, max: usize) -> Vec<LeaseId> {
         let Some(primary) = self.primary else { return Vec::new() };
         let time_ms = self.clock.at(now_ms);
-        let due = self.by_deadline.iter().take_while(|(deadline_ms, _)| *deadline_ms <= time_ms);
-        let expired = due.filter(|(_, id)| {
-            self.by_id.get(id).is_some_and(|lease| deadline(lease, primary) <= time_ms)
-        });
-        let expired: Vec<LeaseId> = expired.take(max).map(|(_, id)| *id).collect();
+        let due = self.by_deadline.iter().take_while(|(indexed_ms, _)| *indexed_ms <= time_ms);
+        let due = due.filter_map(|(_, id)| self.by_id.get_key_value(id));
+        let expired = due.filter(|(_, lease)| deadline(lease, primary) <= time_ms);
+        let expired = by_expiry(expired.take(max));
         let early = expired.iter().find(|id| self.is_live_at(**id, time_ms));
         check!(Lease1, early.is_none(), "{early:?} has time left at {time_ms} by the log");
         expired
     }
+}
+
+/// The ids by deadline, then by id.
+fn by_expiry<'a>(leases: impl Iterator<Item = (&'a LeaseId, &'a Lease)>) -> Vec<LeaseId> {
+    let mut sorted: Vec<_> = leases.map(|(id, lease)| (lease.deadline_ms, *id)).collect();
+    sorted.sort_unstable();
+    sorted.into_iter().map(|(_, id)| id).collect()
 }
 
 /// A lease's expiry, including the extension after a leader change.

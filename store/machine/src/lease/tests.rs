@@ -64,6 +64,69 @@ fn renewal_resets_the_ttl() {
     assert!(matches!(leases.may_renew(19_000, A), Err(Error::LeaseNotFound)));
 }
 
+/// Each second some of 40 leases are renewed, and the others are abandoned one after another. The
+/// result must not depend on whether, or how far, the leader has brought its index up to date.
+#[test]
+fn renewed_leases_expire_on_time_and_in_order() {
+    for reindexed_max in [0, 3, usize::MAX] {
+        let (mut leases, state) = (leases(), MemoryState::default());
+        let (mut deadlines, mut batch) = (BTreeMap::new(), StateBatch::default());
+        for id in (1..=40).map(LeaseId) {
+            grant(&mut leases, &state, 0, id, 5 + id.0 % 7);
+            deadlines.insert(id, 5 + id.0 % 7);
+        }
+        for second in 1..=52 {
+            let now_ms = second as u64 * 1_000;
+            leases.stamp(now_ms, second * 1_000, &mut batch);
+            leases.reindex(now_ms, reindexed_max);
+            let mut ids: Vec<LeaseId> = deadlines.keys().copied().collect();
+            ids.sort_by_key(|id| deadlines[id]);
+            assert_eq!(leases.ids(), ids, "second {second}");
+            ids.retain(|id| deadlines[id] <= second);
+            assert_eq!(leases.expired(now_ms, 99), ids, "second {second}");
+            for id in ids {
+                leases.revoke(id, &mut batch).unwrap();
+                deadlines.remove(&id);
+            }
+            for id in (1..=40 - second).filter(|id| (id + second) % 3 == 0).map(LeaseId) {
+                deadlines.insert(id, second + leases.renew(now_ms, id, &mut batch).unwrap());
+            }
+            leases.check(|_| true);
+        }
+        assert!(deadlines.is_empty() && leases.by_deadline.is_empty());
+    }
+}
+
+#[test]
+fn renewed_leases_are_reindexed_in_steps_once_their_old_deadline_has_come() {
+    let (mut leases, state, mut batch) = (leases(), MemoryState::default(), StateBatch::default());
+    let ids = [1, 2, 3].map(LeaseId);
+    for id in ids {
+        grant(&mut leases, &state, 0, id, 10);
+    }
+    advance(&mut leases, &state, 0, 5_000);
+    for id in ids {
+        leases.renew(5_000, id, &mut batch);
+    }
+    advance(&mut leases, &state, 5_000, 9_900);
+    assert!(!leases.is_reindex_due(9_999));
+    leases.reindex(10_000, 2);
+    assert!(leases.is_reindex_due(10_000));
+    leases.reindex(10_000, 2);
+    assert_eq!(leases.by_deadline, BTreeSet::from(ids.map(|id| (15_000, id))));
+    advance(&mut leases, &state, 10_000, 15_000);
+    assert!(!leases.is_reindex_due(15_000), "the leader would never get to revoke them");
+}
+
+#[test]
+fn a_shortened_lease_expires_at_its_new_deadline() {
+    let (mut leases, state) = (leases(), MemoryState::default());
+    grant(&mut leases, &state, 0, A, 100);
+    leases.set_ttl(0, A, 3, &mut StateBatch::default());
+    advance(&mut leases, &state, 0, 2_900);
+    assert_eq!(leases.expired(3_000, 9), [A]);
+}
+
 /// LEASE-1: a revocation proposed before a renewal does not revoke the lease.
 #[test]
 fn renewal_overrides_a_pending_expiry() {

@@ -30,6 +30,8 @@ const PROMOTION_POLL: Duration = Duration::from_millis(20);
 const LEADER_POLL: Duration = Duration::from_millis(50);
 /// Renewals at which an entry of the log takes no further caller.
 const ENTRY_RENEWALS_MAX: usize = 4_096;
+/// Leases that are moved in the index of deadlines in one hold of the machine's lock.
+const REINDEXED_MAX: usize = 256;
 /// Queued callers. Each stream has a few batches in progress, and reads no further while they wait.
 const CALLERS_MAX: usize = 4_096;
 
@@ -80,9 +82,10 @@ async fn renew_all(store: &Store, ids: Vec<i64>) -> Result<Vec<Option<i64>>, Err
     }
 }
 
-/// What the leader must propose next.
+/// What the leader must do next.
 enum LeaseAction {
     Nothing,
+    Reindex,
     Checkpoint(i64),
     Revoke(Vec<i64>, i64),
 }
@@ -93,6 +96,9 @@ fn next_action(store: &Store) -> LeaseAction {
     // A suspended member, a standby and a fenced store take no renewals, so leases must not age.
     if !machine.leases_primary() || store.is_suspended() || !store.role().is_primary() {
         return LeaseAction::Nothing;
+    }
+    if machine.is_lease_reindex_due(now_ms) {
+        return LeaseAction::Reindex;
     }
     let ids = machine.leases_expired(now_ms, LEASE_REVOKE_BATCH_MAX);
     let lease_ms = machine.lease_time_ms(now_ms);
@@ -116,13 +122,18 @@ pub(crate) async fn expire(store: Store) {
     }
 }
 
-/// Proposes the next action. Returns whether more may be due.
+/// Takes the next action. Returns whether more may be due.
 async fn step(store: &Store) -> bool {
     // The decision is valid only in this term; a later leader may have renewed the leases
     // (LEASE-1).
     let term = store.raft_status().term;
     let (request, count) = match next_action(store) {
         LeaseAction::Nothing => return false,
+        LeaseAction::Reindex => {
+            store.node().machine.write().leases_reindex(store.now_ms(), REINDEXED_MAX);
+            tokio::task::yield_now().await;
+            return true;
+        }
         LeaseAction::Checkpoint(lease_ms) => {
             (Request::LeaseRenewMany(LeaseRenewMany { ids: Vec::new(), lease_ms }), 0)
         }

@@ -17,6 +17,8 @@ use crate::replication::types::{Entry, LogId, StoredMembership};
 
 /// Most commands in a cheap entry.
 const CHEAP_COMMANDS_MAX: usize = 32;
+/// Most lease renewals in a cheap entry. They take about as long as its commands may.
+const CHEAP_RENEWALS_MAX: usize = 128;
 /// Largest payload of a cheap entry.
 const CHEAP_BYTES_MAX: usize = 64 << 10;
 
@@ -61,7 +63,16 @@ impl DecodedEntry {
         self.bytes <= CHEAP_BYTES_MAX
             && self.standby.is_none()
             && self.batch.commands.len() <= CHEAP_COMMANDS_MAX
+            && self.renewals() <= CHEAP_RENEWALS_MAX
             && self.is_bounded()
+    }
+
+    fn renewals(&self) -> usize {
+        let renewals = self.batch.commands.iter().map(|command| match &command.request {
+            Some(Request::LeaseRenewMany(many)) => many.ids.len(),
+            _ => 0,
+        });
+        renewals.sum()
     }
 
     /// Whether its apply time depends only on its own size, and not on the store's.
@@ -98,7 +109,7 @@ fn is_bounded_operation(op: &RequestOp) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use kijabi_proto::command::Command;
+    use kijabi_proto::command::{Command, LeaseRenewMany};
     use kijabi_proto::etcdserverpb as pb;
 
     use super::*;
@@ -139,5 +150,17 @@ mod tests {
         let large = pb::PutRequest { value: vec![0; CHEAP_BYTES_MAX].into(), ..Default::default() };
         assert!(!entry(vec![Request::Put(large)]).is_cheap());
         assert!(!entry(vec![Request::LeaseRevoke(pb::LeaseRevokeRequest { id: 1 })]).is_cheap());
+    }
+
+    /// A follower that applied them in Raft's task could not acknowledge the next entry meanwhile.
+    #[test]
+    fn many_renewals_in_one_command_are_not_cheap() {
+        let renewals = |count| {
+            let many = LeaseRenewMany { ids: vec![1; count], lease_ms: 1 };
+            entry(vec![Request::LeaseRenewMany(many)])
+        };
+        assert!(renewals(CHEAP_RENEWALS_MAX).is_cheap());
+        let many = renewals(CHEAP_RENEWALS_MAX + 1);
+        assert!(!many.is_cheap() && many.is_bounded());
     }
 }
