@@ -36,7 +36,7 @@ pub use machine::{Machine, Settings};
 pub use mvcc::KeySize;
 pub use mvcc::{
     History, HistoryLimit, KeyRange, PreviousPlan, RangePlan, Row, is_record_head, read_history,
-    record_bytes_of_head, record_head, record_of_head,
+    read_in_parts, record_bytes_of_head, record_head, record_of_head,
 };
 pub use outcome::{Applied, AuthEvent, CompactStep, CompactionBegun, Outcome, RevisionEvents};
 pub use quota::quota_cost;

@@ -99,6 +99,16 @@ pub trait StateView {
         let _ = self.scan_rows(Wanted::Heads, from, Some(to), visit);
     }
 
+    /// Scans the key table like [`StateView::scan`], for a reader of a megabyte or more.
+    fn scan_in_bulk(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut VisitPair<'_>,
+    ) -> Result<(), StateError> {
+        self.scan(Table::Key, from, to, visit)
+    }
+
     /// Visits the pairs with `from <= key` and `key < to` (no end if `None`) in key order, on one
     /// consistent view, until `visit` breaks.
     fn scan(
@@ -145,9 +155,8 @@ pub trait StateReader: StateView + Send + Sync + 'static {
         limits::STATE_BLOCK_CACHE_BYTES
     }
 
-    /// An estimate of the bytes that [`StateReader::scan_through`] reads in `from..to`; 0 if
-    /// unknown.
-    fn estimated_bytes(&self, _from: &[u8], _to: &[u8]) -> u64 {
+    /// An estimate of the stored bytes of the wanted rows in `from..to`; 0 if unknown.
+    fn estimated_bytes(&self, _wanted: Wanted, _from: &[u8], _to: &[u8]) -> u64 {
         0
     }
 }

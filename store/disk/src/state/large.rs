@@ -37,6 +37,8 @@ pub(super) enum Reuse {
 
 /// Readahead of a bulk scan.
 const READAHEAD_BYTES: usize = 1 << 20;
+/// The same for a view, whose scans are done in steps. Each step reads this much of every level anew.
+const VIEW_READAHEAD_BYTES: usize = 128 << 10;
 /// Consecutive deleted rows at which lookups become cheaper than a scan.
 const DEAD_ROWS_MAX: u64 = 64;
 
@@ -48,7 +50,8 @@ impl ScanOptions<'_> {
         }
         options.fill_cache(self.reuse == Reuse::Likely);
         if self.reuse == Reuse::Never {
-            options.set_readahead_size(READAHEAD_BYTES);
+            let bytes = self.snapshot.map_or(READAHEAD_BYTES, |_| VIEW_READAHEAD_BYTES);
+            options.set_readahead_size(bytes);
         }
         if let Some(to) = to {
             options.set_iterate_upper_bound(to);
@@ -74,13 +77,19 @@ impl State {
         self.has_large.load(Ordering::Relaxed)
     }
 
+    /// The head of a record that is about to be written, if the record belongs in [`LARGE`].
+    pub(super) fn separate(&self, record: &[u8]) -> Option<Vec<u8>> {
+        let head = is_large(record.len() as u64).then(|| record_head(record)).flatten()?;
+        // Set before the record becomes visible, and thus before it can be deleted.
+        self.has_large.store(true, Ordering::Relaxed);
+        Some(head)
+    }
+
     /// Writes a record. Rows are immutable: a key is never rewritten with a different record.
     pub(super) fn put_record(&self, writes: &mut WriteBatch, key: &[u8], record: &[u8]) {
         let keys = self.family(Table::Key);
-        match is_large(record.len() as u64).then(|| record_head(record)).flatten() {
+        match self.separate(record) {
             Some(head) => {
-                // Set before the record becomes visible, and thus before it can be deleted.
-                self.has_large.store(true, Ordering::Relaxed);
                 writes.put_cf(keys, key, head);
                 writes.put_cf(self.large(), key, record);
             }

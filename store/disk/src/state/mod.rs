@@ -7,6 +7,7 @@ pub(crate) mod checkpoint;
 mod compactions;
 mod corruption;
 mod large;
+mod load;
 mod memory;
 mod options;
 mod salvage;
@@ -26,6 +27,7 @@ use kijabi_machine::state::{
     StateBatch, StateError, StateOp, StateReader, StateView as _, Table, VisitPair, Wanted,
 };
 use large::{Reuse, ScanOptions};
+pub use load::Loader;
 use options::{database_options, family_options};
 use rocksdb::{
     Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB, ReadOptions, WriteBatch,
@@ -449,6 +451,16 @@ impl kijabi_machine::state::StateView for StateView<'_> {
         })
     }
 
+    fn scan_in_bulk(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut VisitPair<'_>,
+    ) -> Result<(), StateError> {
+        let scan = ScanOptions { reuse: Reuse::Never, ..self.scan_options() };
+        scan_in_steps(from, visit, |from, visit| self.state.scan_records((from, to), scan, visit))
+    }
+
     fn scan_rows(
         &self,
         wanted: Wanted,
@@ -538,8 +550,8 @@ impl StateReader for State {
         SIZES.cache_bytes
     }
 
-    fn estimated_bytes(&self, from: &[u8], to: &[u8]) -> u64 {
-        let (family, range) = (self.family(Table::Key), rocksdb::Range::new(from, to));
+    fn estimated_bytes(&self, wanted: Wanted, from: &[u8], to: &[u8]) -> u64 {
+        let (family, range) = (self.family_for(wanted), rocksdb::Range::new(from, to));
         self.db.get_approximate_sizes_cf(family, &[range]).first().copied().unwrap_or(0)
     }
 }

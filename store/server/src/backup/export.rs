@@ -95,7 +95,7 @@ impl Export {
             Next::Nothing => return Ok(Vec::new()),
         };
         let mut result = Ok(());
-        view.scan(Table::Key, &from, None, &mut |key, record| {
+        view.scan_in_bulk(&from, None, &mut |key, record| {
             result = self.put_row(key, record);
             let is_full = self.encoder.ready_bytes() >= PART_BYTES;
             if is_full {

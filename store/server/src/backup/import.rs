@@ -6,10 +6,9 @@ use std::sync::Arc;
 use kijabi_disk::etcd_wal::{EtcdWal, Membership, Summary};
 use kijabi_disk::state::State;
 use kijabi_machine::exchange::{Bucket, ExchangeError, Taking, row_crc};
-use kijabi_machine::state::{StateBatch, StateOp};
+use kijabi_machine::state::StateBatch;
 use kijabi_snapshot::bbolt::VisitPair;
 use kijabi_snapshot::{HashCheck, SnapshotError, SnapshotFile};
-use kijabi_store_base::limits::IMPORT_BATCH_BYTES;
 use rustix::fs::{FlockOperation, flock};
 
 use super::etcd_data::DatabaseSummary;
@@ -165,27 +164,22 @@ impl Source {
 pub(super) fn import_into(state: &Arc<State>, source: &Source) -> Result<ImportStats, BackupError> {
     let mut importer = Taking::default();
     let mut batch = StateBatch::default();
-    let (mut bytes, mut key_bytes) = (0, 0);
-    let buckets: Vec<Bucket> = source.file.buckets().collect();
-    for bucket in buckets {
-        source.file.try_scan(bucket, &mut |key, value| -> Result<(), BackupError> {
-            importer
-                .row(bucket, key, value, &mut batch)
-                .map_err(SnapshotError::rows(source.path()))?;
-            if bucket == Bucket::Key && !value.is_empty() {
-                key_bytes += (key.len() + value.len()) as u64;
-            }
-            bytes += key.len() + value.len() + size_of::<StateOp>();
-            if bytes >= IMPORT_BATCH_BYTES {
-                state.write(&batch)?;
-                batch.ops.clear();
-                bytes = 0;
-            }
-            Ok(())
-        })?;
-    }
-    importer.finish(&mut batch);
-    state.write(&batch)?;
+    let mut key_bytes = 0;
+    state.load(|loader| -> Result<(), BackupError> {
+        for bucket in source.file.buckets() {
+            source.file.try_scan(bucket, &mut |key, value| -> Result<(), BackupError> {
+                importer
+                    .row(bucket, key, value, &mut batch)
+                    .map_err(SnapshotError::rows(source.path()))?;
+                if bucket == Bucket::Key && !value.is_empty() {
+                    key_bytes += (key.len() + value.len()) as u64;
+                }
+                Ok(loader.take(&mut batch)?)
+            })?;
+        }
+        importer.finish(&mut batch);
+        Ok(loader.take(&mut batch)?)
+    })?;
     let Some((wal, summary)) = &source.wal else {
         return Ok(ImportStats { importer, key_bytes, replayed: 0, torn: None });
     };

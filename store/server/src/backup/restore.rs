@@ -437,7 +437,7 @@ fn seed_state(
 
 fn keys_crc(state: &State) -> Result<u32, BackupError> {
     let mut crc = 0;
-    state.view().scan(Table::Key, &[], None, &mut |key, value| {
+    state.view().scan_in_bulk(&[], None, &mut |key, value| {
         crc = row_crc(crc, key, value);
         ControlFlow::Continue(())
     })?;

@@ -130,6 +130,15 @@ impl StateView for Snapshot {
         self.read(|view| view.scan_rows(wanted, from, to, visit))
     }
 
+    fn scan_in_bulk(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut VisitPair<'_>,
+    ) -> Result<(), StateError> {
+        self.read(|view| view.scan_in_bulk(from, to, visit))
+    }
+
     fn scan_nearby(&self, from: &[u8], to: &[u8], visit: &mut VisitPair<'_>) {
         // The rows that it misses are looked up, which reports the error.
         let _ = self.read(|view| {
