@@ -28,6 +28,7 @@ const ONE_SLOT_BYTES_MAX: u64 = 4 << 20;
 const RESERVE_POLL: Duration = Duration::from_millis(250);
 
 pub(super) struct ReadBudget {
+    cores: usize,
     /// For one block of a response, or the plan of a light read.
     pub(super) short: ThreadLimit,
     /// For a block of several megabytes. More threads than cores would only delay the short ones.
@@ -72,6 +73,7 @@ impl ReadBudget {
     pub(super) fn new() -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
+            cores,
             bulk: ThreadLimit(Arc::new(Semaphore::new(cores.min(LARGE_RANGES_MAX)))),
             short: ThreadLimit(Arc::new(Semaphore::new(LARGE_RANGES_MAX))),
             long: ThreadLimit(Arc::new(Semaphore::new(LARGE_RANGES_MAX / 2))),
@@ -83,6 +85,15 @@ impl ReadBudget {
             reserve: MemoryPool::new(RANGE_MEMORY_BYTES_MAX / 2),
             reserve_users: Arc::default(),
         }
+    }
+
+    /// Whether two more blocks can be read without taking a core from another one.
+    pub(super) fn has_two_free_cores(&self) -> bool {
+        let cores = self.cores.min(LARGE_RANGES_MAX);
+        let short = LARGE_RANGES_MAX - self.short.0.available_permits();
+        let bulk = cores - self.bulk.0.available_permits();
+        // Even on one core, a lone read gains by waiting for the disk twice at once.
+        short + bulk + 2 <= cores.max(2)
     }
 
     /// Reserves memory without waiting. Internal reads have connection 0.

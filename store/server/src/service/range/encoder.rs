@@ -4,6 +4,9 @@
 //! A stored record is the response's encoded `KeyValue`, and the plan knows its size. So length
 //! prefixes can be written without reading any value.
 
+use std::ops::Range;
+use std::sync::Arc;
+
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kijabi_machine::state::{StateView, is_large};
 use kijabi_machine::{Error as MachineError, RangePlan};
@@ -21,8 +24,6 @@ const FIRST_CHUNK_KEYS: usize = 10;
 /// The tags of `RangeResponse.kvs` and `RangeStreamResponse.range_response`.
 pub(super) const KVS_TAG: u8 = 0x12;
 const CHUNK_TAG: u8 = 0x0a;
-/// Space in a block for prefixes and headers.
-const ENVELOPE_BYTES: usize = 512;
 
 /// How the keys are divided into messages.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,7 +37,7 @@ pub(super) enum Framing {
 
 /// Encodes a response in blocks.
 pub(super) struct RangeEncoder {
-    plan: RangePlan,
+    plan: Arc<RangePlan>,
     header: ResponseHeader,
     format: Framing,
     /// The total rows, the next row, and the first row after the current message.
@@ -47,14 +48,28 @@ pub(super) struct RangeEncoder {
     keys: usize,
 }
 
+/// A block whose records are still to be read. Blocks can be read in any order.
+pub(super) struct UnreadBlock {
+    plan: Arc<RangePlan>,
+    tag: u8,
+    rows: Range<usize>,
+    /// The length of the encoded rows.
+    bytes: usize,
+    /// Consecutive rows, each after the prefix of the message that they begin, if any.
+    runs: Vec<(Vec<u8>, Range<usize>)>,
+    suffix: Vec<u8>,
+}
+
+// === impl RangeEncoder ===
+
 impl RangeEncoder {
     pub(super) fn new(plan: RangePlan, header: ResponseHeader, format: Framing) -> Self {
         let rows = plan.row_count().min(plan.limit().unwrap_or(usize::MAX));
         let keys = if matches!(format, Framing::Chunks(_)) { FIRST_CHUNK_KEYS } else { rows };
-        Self { plan, header, format, rows, next: 0, message_end: 0, keys }
+        Self { plan: Arc::new(plan), header, format, rows, next: 0, message_end: 0, keys }
     }
 
-    /// Whether the last block has been read. Even an empty response has one.
+    /// Whether the last block has been taken. Even an empty response has one.
     pub(super) fn is_done(&self) -> bool {
         self.next == self.rows
     }
@@ -85,12 +100,8 @@ impl RangeEncoder {
         if let Framing::Fields(tag) = self.format { tag } else { KVS_TAG }
     }
 
-    /// Encodes the next rows, up to `bytes_max` in total, or a single larger one.
-    pub(super) fn next_block(
-        &mut self,
-        view: &dyn StateView,
-        bytes_max: u64,
-    ) -> Result<Bytes, Error> {
+    /// Takes the next rows, up to `bytes_max` in total, or a single larger one.
+    pub(super) fn next_block(&mut self, bytes_max: u64) -> Result<UnreadBlock, Error> {
         let (first, mut end, mut bytes) = (self.next, self.next, 0);
         for size in self.plan.wire_sizes(first..self.rows) {
             if bytes > 0 && bytes + size > bytes_max {
@@ -98,47 +109,34 @@ impl RangeEncoder {
             }
             (end, bytes) = (end + 1, bytes + size);
         }
-        // The framing first, with a gap for each record.
-        let mut block = BytesMut::with_capacity(bytes as usize + ENVELOPE_BYTES);
-        let mut gaps = Vec::with_capacity(end - first);
-        loop {
+        let mut runs = Vec::new();
+        while runs.is_empty() || self.next < end {
+            let mut prefix = Vec::new();
             if self.next == self.message_end {
                 self.message_end = self.rows.min(self.next.saturating_add(self.keys));
-                self.begin_message(&mut block)?;
+                self.begin_message(&mut prefix)?;
             }
-            let (up_to, mut length) = (self.message_end.min(end), block.len());
-            for size in self.plan.wire_sizes(self.next..up_to) {
-                gaps.push(length..length + size as usize);
-                length += size as usize;
-            }
-            block.resize(length, 0);
+            let up_to = self.message_end.min(end);
+            runs.push((prefix, self.next..up_to));
             self.next = up_to;
-            if up_to == end {
-                break;
-            }
         }
-        let mut fit = true;
-        self.plan.visit_unordered(first..end, view, |index, record| {
-            fit &= put_record(&mut block[gaps[index].clone()], self.tag(), record);
-        })?;
-        if !fit {
-            return Err(wrong_length());
-        }
-        if self.is_done() {
-            self.suffix().encode_raw(&mut block);
-        }
-        Ok(block.freeze())
+        let suffix = if self.is_done() { self.suffix().encode_to_vec() } else { Vec::new() };
+        let (plan, bytes) = (Arc::clone(&self.plan), bytes as usize);
+        Ok(UnreadBlock { plan, tag: self.tag(), rows: first..end, bytes, runs, suffix })
     }
 
-    fn begin_message(&mut self, block: &mut BytesMut) -> Result<(), Error> {
+    fn begin_message(&mut self, block: &mut Vec<u8>) -> Result<(), Error> {
         if matches!(self.format, Framing::Fields(_)) {
             return Ok(());
         }
         let is_last = self.message_end == self.rows;
         let prefix = RangeResponse { header: is_last.then_some(self.header), ..Default::default() };
         let overhead = if is_last { prefix.encoded_len() + self.suffix().encoded_len() } else { 0 };
-        let length =
-            overhead as u64 + self.plan.wire_sizes(self.next..self.message_end).sum::<u64>();
+        let keys_bytes = match self.plan.wire_bytes() {
+            Some(all) if self.format == Framing::Single => all,
+            _ => self.plan.wire_sizes(self.next..self.message_end).sum(),
+        };
+        let length = overhead as u64 + keys_bytes;
         let mut field = Vec::new();
         if let Framing::Chunks(bytes_target) = self.format {
             field.push(CHUNK_TAG);
@@ -159,6 +157,32 @@ impl RangeEncoder {
         }
         let more = self.plan.row_count() > self.rows;
         RangeResponse { more, count: self.plan.count(), ..Default::default() }
+    }
+}
+
+// === impl UnreadBlock ===
+
+impl UnreadBlock {
+    pub(super) fn read(self, view: &dyn StateView) -> Result<Bytes, Error> {
+        // The framing first, with a gap for each record.
+        let prefixes: usize = self.runs.iter().map(|(prefix, _)| prefix.len()).sum();
+        let mut block = BytesMut::with_capacity(prefixes + self.bytes + self.suffix.len());
+        let mut gaps = Vec::with_capacity(self.rows.len());
+        for (prefix, rows) in self.runs {
+            block.put_slice(&prefix);
+            let mut length = block.len();
+            for size in self.plan.wire_sizes(rows) {
+                gaps.push(length..length + size as usize);
+                length += size as usize;
+            }
+            block.resize(length, 0);
+        }
+        block.put_slice(&self.suffix);
+        let mut fit = true;
+        self.plan.visit_unordered(self.rows, view, |index, record| {
+            fit &= put_record(&mut block[gaps[index].clone()], self.tag, record);
+        })?;
+        if fit { Ok(block.freeze()) } else { Err(wrong_length()) }
     }
 }
 

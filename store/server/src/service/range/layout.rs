@@ -80,7 +80,7 @@ pub(super) fn key_count(parts: &[Part]) -> usize {
 pub(super) fn encode_buffered(parts: Vec<Part>, view: &dyn StateView) -> Result<Body, Error> {
     let chunks = parts.into_iter().map(|part| match part {
         Part::Encoded(bytes) => Ok(bytes),
-        Part::Keys(mut encoder) => encoder.next_block(view, u64::MAX),
+        Part::Keys(mut encoder) => encoder.next_block(u64::MAX)?.read(view),
     });
     let message = match &chunks.collect::<Result<Vec<_>, _>>()?[..] {
         [only] => only.clone(),

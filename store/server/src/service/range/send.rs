@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use kijabi_common::clock;
 use kijabi_store_base::limits::{RANGE_PIECE_BYTES, RANGE_PIECES_READY_MAX};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -11,8 +12,9 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::budget::{MemoryPool, ReadBudget, Reservation};
-use super::encoder::RangeEncoder;
+use super::encoder::{RangeEncoder, UnreadBlock};
 use super::layout::Part;
+use crate::base::error::Error;
 use crate::base::limits::H2_SEND_BUFFER_BYTES;
 use crate::base::read_view::Snapshot;
 use crate::service::responses::{ResponseStream, Sink};
@@ -28,24 +30,28 @@ const READAHEAD_SHARE: u64 = 4;
 /// A larger block takes tens of milliseconds to read.
 const SHORT_BLOCK_BYTES_MAX: u64 = 2 << 20;
 
-/// Encoded rows, whose memory is charged until they have been sent.
-struct Block {
-    bytes: Bytes,
+/// Rows, unread or encoded, whose memory is charged until they have been sent.
+struct Block<T = Bytes> {
+    rows: T,
     memory: Option<OwnedSemaphorePermit>,
 }
 
-impl Block {
-    /// Whether the next block may be read while this one is sent: it is short, and does not occupy
+impl<T> Block<T> {
+    /// The memory that it has from the readahead pool.
+    fn readahead_bytes(&self) -> usize {
+        self.memory.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
+    }
+
+    /// Whether the next block may be read before this one is sent: it is short, and does not occupy
     /// the read's own buffers.
     fn allows_overlap(&self) -> bool {
-        let bytes = self.memory.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        (RANGE_PIECE_BYTES..=SHORT_BLOCK_BYTES_MAX as usize).contains(&bytes)
+        (RANGE_PIECE_BYTES..=SHORT_BLOCK_BYTES_MAX as usize).contains(&self.readahead_bytes())
     }
 }
 
 impl AsRef<[u8]> for Block {
     fn as_ref(&self) -> &[u8] {
-        &self.bytes
+        &self.rows
     }
 }
 
@@ -73,48 +79,69 @@ pub(super) fn body(
                 Part::Keys(encoder) => encoder,
             };
             drop(reserve_slot(&sink, &pool).await?);
-            let mut block;
-            (block, encoder) =
-                read(encoder, &snapshot, &budget, std::mem::take(&mut is_first)).await?;
+            let mut blocks =
+                read(&mut encoder, &snapshot, &budget, std::mem::take(&mut is_first)).await?;
             while !encoder.is_done() {
-                let next = read(encoder, &snapshot, &budget, false);
-                if block.allows_overlap() {
-                    ((), (block, encoder)) = tokio::try_join!(send(block, &sink, &pool), next)?;
+                let next = read(&mut encoder, &snapshot, &budget, false);
+                if blocks.iter().all(Block::allows_overlap) {
+                    ((), blocks) = tokio::try_join!(send(blocks, &sink, &pool), next)?;
                 } else {
-                    send(block, &sink, &pool).await?;
+                    send(blocks, &sink, &pool).await?;
                     drop(reserve_slot(&sink, &pool).await?);
-                    (block, encoder) = next.await?;
+                    blocks = next.await?;
                 }
             }
-            send(block, &sink, &pool).await?;
+            send(blocks, &sink, &pool).await?;
         }
         Ok(())
     }))
 }
 
+/// Reads the next block, and beside a short one also the one after it, if a core is free for that.
 async fn read(
-    mut encoder: Box<RangeEncoder>,
+    encoder: &mut RangeEncoder,
     snapshot: &Arc<Snapshot>,
     budget: &ReadBudget,
     is_first: bool,
-) -> Result<(Block, Box<RangeEncoder>), Status> {
+) -> Result<Vec<Block>, Status> {
+    let mut blocks = vec![take_block(encoder, budget, is_first)?];
+    if blocks[0].allows_overlap() && !encoder.is_done() && budget.has_two_free_cores() {
+        blocks.push(take_block(encoder, budget, false)?);
+    }
+    let readings = blocks.into_iter().map(|block| read_block(block, snapshot, budget));
+    Ok(try_join_all(readings.collect::<Vec<_>>()).await?)
+}
+
+fn take_block(
+    encoder: &mut RangeEncoder,
+    budget: &ReadBudget,
+    is_first: bool,
+) -> Result<Block<UnreadBlock>, Error> {
     let share = if is_first { 0 } else { budget.readahead.free_bytes() / READAHEAD_SHARE };
     let readahead = encoder.readahead_bytes(share);
-    let (memory, snapshot) = (budget.readahead.try_acquire(readahead), Arc::clone(snapshot));
+    let memory = budget.readahead.try_acquire(readahead);
     let bytes = memory.as_ref().map_or(0, |_| readahead).max(RANGE_PIECE_BYTES as u64);
-    let threads = if bytes > SHORT_BLOCK_BYTES_MAX { &budget.bulk } else { &budget.short };
-    let reading = threads.run(move || {
-        let block = encoder.next_block(snapshot.view(), bytes)?;
-        Ok((Block { bytes: block, memory }, encoder))
-    });
-    Ok(reading.await?)
+    Ok(Block { rows: encoder.next_block(bytes)?, memory })
+}
+
+async fn read_block(
+    block: Block<UnreadBlock>,
+    snapshot: &Arc<Snapshot>,
+    budget: &ReadBudget,
+) -> Result<Block, Error> {
+    let is_bulk = block.readahead_bytes() as u64 > SHORT_BLOCK_BYTES_MAX;
+    let threads = if is_bulk { &budget.bulk } else { &budget.short };
+    let (Block { rows, memory }, snapshot) = (block, Arc::clone(snapshot));
+    threads.run(move || Ok(Block { rows: rows.read(snapshot.view())?, memory })).await
 }
 
 /// Sends in slices, so that a slow client's progress is visible.
-async fn send(block: Block, sink: &Sink<Bytes>, pool: &MemoryPool) -> Result<(), Status> {
-    let block = Bytes::from_owner(block);
-    for slice in block.chunks(RANGE_PIECE_BYTES) {
-        reserve_slot(sink, pool).await?.send(block.slice_ref(slice));
+async fn send(blocks: Vec<Block>, sink: &Sink<Bytes>, pool: &MemoryPool) -> Result<(), Status> {
+    for block in blocks {
+        let block = Bytes::from_owner(block);
+        for slice in block.chunks(RANGE_PIECE_BYTES) {
+            reserve_slot(sink, pool).await?.send(block.slice_ref(slice));
+        }
     }
     Ok(())
 }

@@ -169,6 +169,35 @@ async fn streamed_responses_equal_buffered_ones() {
     }
 }
 
+/// Large records are read in short blocks, two at once, which end anywhere in a message.
+#[tokio::test(flavor = "multi_thread")]
+async fn blocks_that_are_read_together_arrive_in_order_and_return_their_memory() {
+    let mut fixture = Fixture::new();
+    fixture.fill(1000, 4_200);
+    let free = fixture.reader.budget.readahead.free_bytes();
+    for limit in [0, 270, 400, 520] {
+        let request = RangeRequest { limit, ..requests()[0].clone() };
+        let expected = fixture.expected(&request);
+        assert!(fixture.unary(&request).await == expected, "{limit}");
+        assert!(fixture.streamed(request).await.0 == expected, "{limit}");
+    }
+    assert_eq!(fixture.reader.budget.readahead.free_bytes(), free);
+}
+
+/// A stalled client has two blocks that are being sent, and two that were read meanwhile.
+#[tokio::test(start_paused = true)]
+async fn a_stalled_client_holds_four_short_blocks() {
+    let mut fixture = Fixture::new();
+    fixture.fill(1000, 4_200);
+    let free = fixture.reader.budget.readahead.free_bytes();
+    let mut body = fixture.stream(&requests()[0], 1 << 20).await;
+    body.frame().await.unwrap().unwrap();
+    // The paused clock advances only when all tasks and threads wait.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let held = free - fixture.reader.budget.readahead.free_bytes();
+    assert!((3 << 19..=4 << 19).contains(&held), "{held}");
+}
+
 /// A transaction that reads the store many times over is refused.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_that_reads_too_much_is_refused() {
