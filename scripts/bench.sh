@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 usage="usage: make bench BENCH='[NAME] [FLAGS]', where NAME is one of
-  store      puts, gets and watches beside etcd, in a few minutes; builds only the store
+  store      puts, gets and watches beside etcd: 4 minutes; builds only the store
   suite      store, cluster, ingress and DNS beside their peers (the default)
   compare    sweeps over clients, sizes and members beside etcd: 40 minutes
   cluster    one rollout in detail, with its requests
@@ -17,7 +17,7 @@ usage="usage: make bench BENCH='[NAME] [FLAGS]', where NAME is one of
   job        a Job of 100,000 pods
   burst      memory that a burst of pods leaves behind
   roles      idle cost of each role"
-name=suite package=kijabi
+name=suite package=kijabi peers=bench
 if [[ ${1:--} != -* ]]; then
     name=$1
     shift
@@ -26,7 +26,7 @@ elif [[ " $*" =~ \ --(only|etcd|kijabi|storage|keys-max|store-gib|clients-max|co
     name=compare
 fi
 case $name in
-    store | compare) package=kijabi-store ;;
+    store | compare) package=kijabi-store peers=etcd ;;
     suite | cluster) ;;
     requests) command=(scripts/cluster-tests.sh tool request_cost) ;;
     history | idle | start) command=(scripts/cluster-tests.sh tool "${name}_cost") ;;
@@ -40,7 +40,7 @@ case $name in
     *) echo "$usage" >&2; exit 2 ;;
 esac
 
-scripts/install.sh build bench
+scripts/install.sh build "$peers"
 source scripts/env.sh
 if [ -z "${KIJABI_BINARY:-}" ]; then
     cargo build --release --locked -p "$package"

@@ -11,9 +11,9 @@ import sys
 import textwrap
 
 from harness.lab import ROOT
+from tools.ratios import DEBUG_BUILD
 
 PICTURE = ROOT / "docs/running.svg"
-DEBUG_BUILD = "This is a debug build"
 COLUMNS, WIDTH, LINE_HEIGHT = 118, 900, 16
 # By how a line begins.
 STYLES = {

@@ -19,6 +19,8 @@ RESULTS, CHART = ROOT / "docs/reference/figures.json", ROOT / "docs/speed.svg"
 PAGES = (ROOT / "docs/reference/figures.md", ROOT / "README.md")
 BLOCK = re.compile(r"(<!--figures:(\w+)-->\n).*?(<!--end-->)", re.S)
 OWN, CLIENTV3, LOADS = "store of 3$", "store of 3, under", "loads on"
+# The figures of the section `loads` that the store's table has, too. An earlier run lacks them.
+REAL_SHAPES = "sparse watches.*: CPU of the client|guarded transactions.*: CPU"
 RATES = {
     "Puts a second, 1,000 clients": "1,000 clients: puts",
     "Puts a second, one client": "1 client: puts",
@@ -106,7 +108,7 @@ class Run:
             other = self.find(CLIENTV3, re.escape(name)) if "load" in figure.fields else []
             return [name, *figure.cells(), figure.spread(), "".join(it.ratio() for it in other)]
 
-        figures = [*self.find(OWN, r"1|at 50|memory"), *self.find("disk")]
+        figures = [*self.find(OWN, r"1|at 50|memory"), *self.find(LOADS, REAL_SHAPES), *self.find("disk")]
         return table(
             ["Figure", "Kijabi", "etcd", "Ratio", "Range", "Ratio under clientv3"], map(row, figures)
         )
@@ -217,6 +219,8 @@ def draw(ratios: dict[str, float]) -> str:
 def main() -> None:
     if sys.argv[1:]:
         results = json.loads(Path(sys.argv[1]).read_text())
+        if any(it.get("hides_ratio") for it in results["figures"]):
+            sys.exit("the figures need a run of an optimised program")
         figures = ",\n".join(json.dumps(it, ensure_ascii=False) for it in results.pop("figures"))
         RESULTS.write_text(f'{json.dumps(results)[:-1]}, "figures": [\n{figures}\n]}}\n')
     run = Run()

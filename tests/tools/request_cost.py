@@ -17,6 +17,7 @@ from harness import Api, container, pod
 from harness.api import PATCH_TYPES
 from harness.bulk import Connections
 from harness.servers import Servers
+from tools.ratios import ratio_of
 
 CONNECTIONS = 8
 WATCHERS = 100
@@ -150,9 +151,8 @@ def main():
         print(f"{'':36}{'measured':>10}{version:>10}{'ratio':>8}")
     for row in ours[0]:
         line = f"{row:36}{median(one[row] for one in ours):10.1f}"
-        if ratios := [one[row] / other[row] for one, other in zip(ours, theirs)]:
-            line += f"{median(one[row] for one in theirs):10.1f}{median(ratios):8.3f}"
-            line += f" ({min(ratios):.3f} to {max(ratios):.3f})"
+        if rounds := [(one[row], other[row]) for one, other in zip(ours, theirs)]:
+            line += f"{median(one[row] for one in theirs):10.1f}{ratio_of(rounds)}"
         print(line)
 
 

@@ -24,6 +24,7 @@ from harness.lab import run
 from harness.ports import free_port
 from harness.servers import Servers
 from harness.wait import TIMEOUT, eventually
+from tools.ratios import ratio_of
 
 DEFINITIONS = 200
 OBJECTS = 10_000
@@ -174,9 +175,7 @@ def first_deployment(bench: Bench) -> float:
 
 def compare(name: str, rounds: list[tuple[float, float]]) -> None:
     ours, theirs = (median(side) * 1000 for side in zip(*rounds))
-    ratios = [one / other for one, other in rounds]
-    spread = f"({min(ratios):.3f} to {max(ratios):.3f})"
-    print(f"{name:40}{ours:8.0f} ms{theirs:8.0f} ms{median(ratios):8.3f} {spread}", flush=True)
+    print(f"{name:40}{ours:8.0f} ms{theirs:8.0f} ms{ratio_of(rounds)}", flush=True)
 
 
 def envtest(bench: Bench, real: Path, rounds: int) -> None:

@@ -1,6 +1,8 @@
 """The README and the tour, each pasted from top to bottom into a newcomer's shell."""
 
+import json
 import re
+import shutil
 from pathlib import Path
 
 import pytest
@@ -9,7 +11,7 @@ from harness.commands import has
 from harness.lab import ROOT
 from harness.pages import blocks
 from harness.visitor import beside_an_etcd, visit
-from tools import demo_picture, figures
+from tools import demo_picture, figures, ratios
 
 TOUR = blocks(ROOT / "docs/tour.md")
 
@@ -19,9 +21,12 @@ TOUR = blocks(ROOT / "docs/tour.md")
 def test_the_readme_needs_only_make_up():
     # That command runs these tests.
     pasted = [re.sub("^make test .*", "", it, flags=re.M) for it in blocks(ROOT / "README.md")]
-    said = visit(
-        [*beside_an_etcd(pasted), "pgrep 'kijabi|etcd' || echo none is left; wc -l <~/builds"], timeout=1100
-    )
+    pasted = [it.replace("BENCH=store", "BENCH='store --members=1 --rounds=1'") for it in pasted]
+    # The whole program stands in for the optimised store.
+    brought = {".cache/kijabi/target/release/kijabi-store": shutil.which("kijabi")}
+    last = "pgrep 'kijabi|etcd' || echo none is left; wc -l <~/builds; tail -n 1 ~/builds"
+    said = visit([*beside_an_etcd(pasted), last], brought=brought, timeout=1100)
+    assert re.search(r"^ +1,000 watchers: events a second +[1-9]", said, re.M), said
     assert re.search(r"^events delivered +[1-9]\d*, \d+/s", said, re.M), said
     has(said, "All checks passed", "== ready", "export PATH=")
     has(
@@ -31,7 +36,7 @@ def test_the_readme_needs_only_make_up():
         "PUT\ngreeting\nhello\nPUT\ngreeting\ngoodbye\n",
         "color\ngreen\n",
     )
-    assert said.endswith("none is left\n1\n"), said
+    assert said.endswith("none is left\n2\nbuild --release --locked -p kijabi-store\n"), said
 
 
 @pytest.mark.serial
@@ -56,6 +61,24 @@ def test_the_figures_are_those_of_the_recorded_run():
     assert figures.CHART.read_text() == run.chart(), figures.__doc__
     for page in figures.PAGES:
         assert figures.BLOCK.search(page.read_text()) and page.read_text() == run.page(page), figures.__doc__
+
+
+def test_the_figures_refuse_a_run_of_a_debug_build(tmp_path, monkeypatch):
+    run = tmp_path / "run.json"
+    run.write_text(json.dumps({"figures": [{"hides_ratio": True}]}))
+    monkeypatch.setattr(figures, "RESULTS", tmp_path / "figures.json")
+    monkeypatch.setattr("sys.argv", ["figures", str(run)])
+    with pytest.raises(SystemExit, match="optimised"):
+        figures.main()
+    assert not figures.RESULTS.exists()
+
+
+@pytest.mark.parametrize("content, ratio", [(ratios.DEBUG_BUILD, "none"), ("", "0.250")])
+def test_the_tools_print_no_ratio_for_a_debug_build(tmp_path, monkeypatch, content, ratio):
+    (tmp_path / "kijabi").write_text(content)
+    (tmp_path / "kijabi").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert ratios.ratio_of([(1, 4)]).split()[0] == ratio
 
 
 def test_the_picture_has_no_rate_of_a_debug_build():

@@ -27,7 +27,7 @@ def _prepare(user: str, brought: Mapping[str, Path | str]) -> str:
     [rocksdb] = set(re.findall(r"rocksdb-\d[\w.-]+", (ROOT / "scripts/env.sh").read_text()))
     lines = [
         f"ip link set lo up; mount -t tmpfs -o size=99g,mode=755 none /run; mkdir {HOME}; cd {HOME}",
-        f"mkdir -p kijabi .cargo/bin .cache/kijabi/{{{rocksdb},programs/bin,target/debug}}",
+        f"mkdir -p kijabi .cargo/bin .cache/kijabi/{{{rocksdb},programs/bin,target/{{debug,release}}}}",
         f"cp -r {shlex.quote(str(ROOT))}/{{Cargo.toml,Makefile,examples,scripts}} kijabi",
         f"ar crs .cache/kijabi/{rocksdb}/librocksdb.a",
         f"printf %s {shlex.quote(CARGO)} >.cargo/bin/cargo; chmod +x .cargo/bin/cargo; chown -R {user} .",
