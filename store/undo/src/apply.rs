@@ -24,7 +24,9 @@ use crate::txn;
 /// Within etcd's default limits. They are halved whenever the server refuses a transaction.
 const TXN_KEYS_MAX: usize = 128;
 const TXN_BYTES_MAX: usize = 1 << 20;
-const TXNS_IN_FLIGHT_MAX: usize = 8;
+/// Enough for a server to apply some while it syncs others, and too few to hold up other writers.
+const TXNS_IN_FLIGHT_MAX: usize = 32;
+const BYTES_IN_FLIGHT_MAX: usize = 8 << 20;
 /// Rounds in a row that settle no key and learn no limit.
 const IDLE_ROUNDS_MAX: u32 = 8;
 
@@ -180,15 +182,22 @@ impl Writer<'_> {
         (!batch.is_empty()).then_some(batch)
     }
 
+    fn bytes(&self, batch: &[usize]) -> usize {
+        batch.iter().map(|at| txn::bytes(&self.plan.changes[*at])).sum()
+    }
+
     /// Sends each key that is due once, and reads the watch meanwhile.
     async fn send(&mut self) {
         let mut in_flight = FuturesUnordered::new();
+        let mut bytes_in_flight = 0;
         let mut next = 0;
         loop {
             while self.interruption.is_none()
                 && in_flight.len() < TXNS_IN_FLIGHT_MAX
+                && bytes_in_flight < BYTES_IN_FLIGHT_MAX
                 && let Some(batch) = self.batch(&mut next)
             {
+                bytes_in_flight += self.bytes(&batch);
                 let request = txn::write(batch.iter().map(|at| &self.plan.changes[*at]));
                 let member = self.plan.store.member.clone();
                 in_flight.push(async move {
@@ -198,7 +207,10 @@ impl Writer<'_> {
             }
             tokio::select! {
                 answered = in_flight.next() => match answered {
-                    Some((batch, reply)) => self.answer(&batch, reply),
+                    Some((batch, reply)) => {
+                        bytes_in_flight -= self.bytes(&batch);
+                        self.answer(&batch, reply);
+                    }
                     None => return,
                 },
                 events = self.plan.feed.next() => match events {
@@ -236,8 +248,7 @@ impl Writer<'_> {
         match batch {
             [at] if txn::is_too_large(&error) => self.set(*at, State::Left(Reason::TooLarge)),
             _ if txn::is_too_large(&error) => {
-                let bytes: usize = batch.iter().map(|at| txn::bytes(&changes[*at])).sum();
-                self.bytes_max = self.bytes_max.min(bytes / 2);
+                self.bytes_max = self.bytes_max.min(self.bytes(batch) / 2);
                 self.has_advanced = true;
             }
             [_, _, ..] if error.is(EtcdError::TooManyOps) => {
@@ -298,6 +309,14 @@ impl Writer<'_> {
             State::Planned if track.is_uncertain && track.first_as_planned == track.first => {
                 self.own.insert(track.first);
                 self.set(at, State::Written);
+            }
+            // It is not retracted, because the write may be another client's.
+            State::Planned
+                if track.is_uncertain
+                    && track.last == track.first_as_planned
+                    && self.plan.changes[at].from.is_none() =>
+            {
+                self.set(at, State::Left(Reason::Revived(track.last)));
             }
             State::Planned if track.is_as_planned => self.set(at, State::Unneeded),
             State::Planned => self.set(at, later),

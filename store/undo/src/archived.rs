@@ -13,13 +13,13 @@ use kijabi_proto::etcdserverpb::RangeRequest;
 use kijabi_proto::mvccpb::{Event, KeyValue};
 use kijabi_store_client::Error;
 
-use crate::change::{Content, key_of, put_of};
+use crate::change::{key_of, put_of};
 use crate::ledger::Ledger;
 use crate::store::Store;
 
 /// How many of the archive's latest records are compared, within the range and again outside it.
 const WITNESSES_MAX: usize = 4;
-const PAGE_KEYS_MAX: usize = 256;
+const SAMPLE_KEYS_MAX: i64 = 256;
 
 /// Where the archive ends and the store's own history takes over.
 pub(crate) struct Handover {
@@ -98,7 +98,7 @@ async fn sample(store: &Store) -> Result<BTreeMap<Bytes, i64>, Error> {
     let all = Bytes::from_static(&[0]);
     let mut created = BTreeMap::new();
     for (key, range_end) in [(store.key.clone(), store.range_end.clone()), (all.clone(), all)] {
-        let limit = PAGE_KEYS_MAX as i64;
+        let limit = SAMPLE_KEYS_MAX;
         let request = RangeRequest { key, range_end, limit, keys_only: true, ..Default::default() };
         let records = match store.range(request).await {
             Err(Error::Denied { .. }) => continue,
@@ -141,9 +141,9 @@ impl Handover {
         self.foreign(&format!("they differ in the key {}", key.escape_ascii()))
     }
 
-    /// Whether the revisions that nothing has can explain a record that the archive does not know.
-    fn gap_explains(&self, record: Option<&KeyValue>) -> bool {
-        self.compacted.is_some() && record.is_none_or(|it| it.mod_revision > self.end)
+    /// Whether the revisions that nothing has can explain a key that is absent or was written then.
+    fn gap_explains(&self, written: Option<i64>) -> bool {
+        self.compacted.is_some() && written.is_none_or(|it| it > self.end)
     }
 
     async fn check(&self, store: &Store, witness: &KeyValue) -> anyhow::Result<()> {
@@ -153,7 +153,7 @@ impl Handover {
             Err(Error::Denied { .. }) => return Ok(()),
             response => response?.kvs.pop(),
         };
-        if found.as_ref() == Some(witness) || self.gap_explains(found.as_ref()) {
+        if found.as_ref() == Some(witness) || self.gap_explains(found.map(|it| it.mod_revision)) {
             return Ok(());
         }
         Err(self.differs(&witness.key))
@@ -167,43 +167,19 @@ impl Handover {
         revision: i64,
     ) -> anyhow::Result<()> {
         let keys: Vec<Bytes> = ledger.entries.keys().cloned().collect();
-        let mut page = VecDeque::<KeyValue>::new();
-        // The page has all of the store's keys up to this one.
-        let mut covered = None;
-        for (at, (key, entry)) in ledger.entries.iter_mut().enumerate() {
-            if covered.as_ref().is_none_or(|it: &Bytes| it < key) {
-                // etcd counts all keys of a range, whatever the limit.
-                let last = &keys[(at + PAGE_KEYS_MAX - 1).min(keys.len() - 1)];
-                let range_end =
-                    if last == key { Bytes::new() } else { [&last[..], &[0]].concat().into() };
-                let limit = PAGE_KEYS_MAX as i64;
-                let request = RangeRequest {
-                    key: key.clone(),
-                    range_end,
-                    revision,
-                    limit,
-                    ..Default::default()
-                };
-                let response = store.range(request).await?;
-                let cut = response.kvs.last().filter(|_| response.more);
-                covered = Some(cut.map_or(last, |it| &it.key).clone());
-                page = response.kvs.into();
-            }
-            while page.front().is_some_and(|it| it.key < *key) {
-                page.pop_front();
-            }
-            let record = page.front().filter(|it| it.key == *key);
-            if Content::matches(entry.now.as_ref(), record)
-                && record.is_none_or(|it| it.mod_revision == entry.revision)
-            {
+        let records = store.records(&keys, revision).await?;
+        for ((key, entry), record) in ledger.entries.iter_mut().zip(records) {
+            let written = record.as_ref().map(|it| it.mod_revision);
+            let content = record.map(|it| it.content);
+            if entry.now == content && written.is_none_or(|it| it == entry.revision) {
                 continue;
             }
-            if !self.gap_explains(record) {
+            if !self.gap_explains(written) {
                 return Err(self.differs(key));
             }
             entry.has_later = true;
-            entry.now = record.map(Content::of);
-            entry.revision = record.map_or(0, |it| it.mod_revision);
+            entry.now = content;
+            entry.revision = written.unwrap_or(0);
         }
         Ok(())
     }

@@ -71,6 +71,8 @@ pub enum Reason {
     Written(i64),
     /// A later revision has deleted it, which may be unknown.
     Deleted(Option<i64>),
+    /// A later deletion was followed by this revision, which may be the undo's own without a reply.
+    Revived(i64),
     /// This lease, which it had, has ended.
     LeaseEnded(i64),
     /// The user may not put a key to this lease, which it had.
@@ -87,6 +89,11 @@ impl fmt::Display for Reason {
             Self::Written(revision) => write!(f, "written later, at revision {revision}"),
             Self::Deleted(Some(revision)) => write!(f, "deleted later, at revision {revision}"),
             Self::Deleted(None) => f.write_str("deleted later"),
+            Self::Revived(revision) => write!(
+                f,
+                "deleted later, but back at revision {revision}, perhaps by this undo's write whose \
+                 reply was lost"
+            ),
             Self::LeaseEnded(id) => write!(f, "its lease {id:x} has ended"),
             Self::LeaseDenied(id) => {
                 write!(f, "you may not write it, or a key of its lease {id:x}")

@@ -26,7 +26,6 @@ const OLD_ETCD_BATCH_REVISIONS: usize = 1_000;
 pub(crate) struct Feed {
     /// Every event up to this revision has been returned.
     pub(crate) through: i64,
-    has_previous_values: bool,
     /// `None` until it is opened, or opened again.
     watch: Option<Watch>,
     url: String,
@@ -47,10 +46,9 @@ enum Proof {
 }
 
 impl Feed {
-    pub(crate) fn after(revision: i64, has_previous_values: bool) -> Self {
+    pub(crate) fn after(revision: i64) -> Self {
         Self {
             through: revision,
-            has_previous_values,
             watch: None,
             url: String::new(),
             proof: Proof::Silence,
@@ -148,11 +146,7 @@ impl Feed {
         if store.compacted_past(self.through).await?.is_some() {
             return Err(Error::Compacted);
         }
-        let request = WatchCreateRequest {
-            start_revision: self.through + 1,
-            prev_kv: self.has_previous_values,
-            ..Default::default()
-        };
+        let request = WatchCreateRequest { start_revision: self.through + 1, ..Default::default() };
         self.watch = Some(create(store, request).await?);
         self.url.clone_from(&store.member.url);
         Ok(())

@@ -90,7 +90,7 @@ pub async fn list(mut store: Store, archive: Option<&Folder>) -> anyhow::Result<
     }
     let mut search = search.unwrap_or_else(|| Search::new(&asked, first));
     widen(&mut store).await?;
-    let mut feed = Feed::after(first, false);
+    let mut feed = Feed::after(first);
     feed.until(&mut store, head, |event| search.note(event, None)).await?;
     search.last = feed.through;
     search.finish(&mut listing);

@@ -94,9 +94,10 @@ impl Plan {
             );
         }
         let start = handover.as_ref().map_or(before, |it| it.compacted.unwrap_or(it.end));
-        let mut feed = Feed::after(start, start < last);
+        let mut feed = Feed::after(start);
         let head = store.head().await?;
-        feed.until(&mut store, head, |event| ledger.note(event)).await?;
+        feed.until(&mut store, head, |event| ledger.follow(event)).await?;
+        ledger.complete(&store, start).await?;
         if let Some(handover) = &handover {
             handover.reconcile(&store, &mut ledger, feed.through).await?;
         }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kijabi_common::backoff::Backoff;
 use kijabi_machine::KeyRange;
 use kijabi_proto::EtcdError;
@@ -11,10 +12,22 @@ use kijabi_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use kijabi_store_client::{Client, Connection, Error};
 use tonic::Code;
 
+use crate::change::Content;
+
 /// For a read whose cost depends on the number of keys or revisions.
 pub(crate) const SCAN_TIMEOUT: Duration = Duration::from_secs(120);
 const RECONNECT: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(2) };
 const RECONNECTS_MAX: u32 = 10;
+const PAGE_KEYS_MAX: usize = 512;
+const PAGES_IN_FLIGHT_MAX: usize = 8;
+/// A page asks for so many keys for each that the last one has settled.
+const PAGE_GROWTH: usize = 4;
+
+/// A key at some revision.
+pub(crate) struct Record {
+    pub(crate) content: Content,
+    pub(crate) mod_revision: i64,
+}
 
 /// One range of keys of a running store.
 pub struct Store {
@@ -49,6 +62,48 @@ impl Store {
     pub(crate) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         let response = self.member.within(SCAN_TIMEOUT, self.member.kv().range(request)).await?;
         Ok(response.into_inner())
+    }
+
+    /// The record of each key at a revision. The keys are in their order.
+    pub(crate) async fn records(
+        &self,
+        keys: &[Bytes],
+        revision: i64,
+    ) -> Result<Vec<Option<Record>>, Error> {
+        let parts = stream::iter(keys.chunks(PAGE_KEYS_MAX)).map(|it| self.pages(it, revision));
+        parts.buffered(PAGES_IN_FLIGHT_MAX).try_concat().await
+    }
+
+    /// Reads neighbours as one range. The pages shrink where many other keys lie between them.
+    async fn pages(&self, keys: &[Bytes], revision: i64) -> Result<Vec<Option<Record>>, Error> {
+        let mut records = Vec::with_capacity(keys.len());
+        let mut size = keys.len();
+        while records.len() < keys.len() {
+            let wanted = &keys[records.len()..keys.len().min(records.len() + size)];
+            // etcd counts all keys of a range, whatever the limit.
+            let range_end = match wanted {
+                [_, .., last] => [&last[..], &[0]].concat().into(),
+                _ => Bytes::new(),
+            };
+            let request = RangeRequest {
+                key: wanted[0].clone(),
+                range_end,
+                revision,
+                limit: wanted.len() as i64,
+                ..Default::default()
+            };
+            let RangeResponse { kvs, more, .. } = self.range(request).await?;
+            let settled = match kvs.last().filter(|_| more) {
+                Some(last) => wanted.partition_point(|it| *it <= last.key).max(1),
+                None => wanted.len(),
+            };
+            records.extend(wanted[..settled].iter().map(|key| {
+                let found = &kvs[kvs.binary_search_by(|it| it.key.cmp(key)).ok()?];
+                Some(Record { content: Content::of(found), mod_revision: found.mod_revision })
+            }));
+            size = settled * PAGE_GROWTH;
+        }
+        Ok(records)
     }
 
     /// The cheapest linearizable read that the user may make.

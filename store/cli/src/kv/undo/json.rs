@@ -79,6 +79,7 @@ fn name(reason: Reason) -> &'static str {
     match reason {
         Reason::Written(_) => "written-later",
         Reason::Deleted(_) => "deleted-later",
+        Reason::Revived(_) => "perhaps-revived",
         Reason::LeaseEnded(_) => "lease-ended",
         Reason::LeaseDenied(_) => "lease-denied",
         Reason::Doomed => "terminating",
