@@ -139,6 +139,9 @@ pub(crate) struct SeenUsers {
     pub(crate) digest: u64,
     #[prost(uint64, tag = "2")]
     pub(crate) time_ms: u64,
+    /// Their revision and whether auth is enabled, as in [`Header::auth`]; 0 if that is not known.
+    #[prost(uint64, tag = "3")]
+    pub(crate) auth: u64,
 }
 
 impl Header {

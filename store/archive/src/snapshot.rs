@@ -35,7 +35,7 @@ pub(crate) struct Taken {
 
 impl Taken {
     pub(crate) fn users(&self) -> SeenUsers {
-        SeenUsers { digest: self.facts.users, time_ms: self.mark.asked_ms }
+        SeenUsers { digest: self.facts.users, time_ms: self.mark.asked_ms, auth: self.facts.auth }
     }
 }
 
@@ -49,8 +49,9 @@ pub(crate) struct Facts {
     pub(crate) asked_row: u64,
     /// The revision to which a restore has raised it.
     pub(crate) raised: i64,
-    /// The digest of its users and roles.
+    /// The digest of its users and roles, and their [`SeenUsers::auth`].
     pub(crate) users: u64,
+    pub(crate) auth: u64,
 }
 
 pub(crate) fn work_file(directory: &Path) -> anyhow::Result<File> {
@@ -153,7 +154,9 @@ fn examine(file: &SnapshotFile, asked: i64) -> anyhow::Result<Facts> {
         })?;
     }
     (facts.revision, facts.compacted) = (importer.revision(), importer.compacted().unwrap_or(0));
-    facts.users = Users::read(file)?.digest();
+    let users = Users::read(file)?;
+    facts.users = users.digest();
+    facts.auth = users.auth();
     if first_row.0 == facts.revision {
         facts.first_row = fingerprint(&first_row.1);
     }

@@ -11,6 +11,7 @@ use prost::Message as _;
 use crate::format::fingerprint;
 
 const ENABLED: &[u8] = b"authEnabled";
+const REVISION: &[u8] = b"authRevision";
 /// The name of the user that auth needs, and of its role.
 const ROOT: &str = "root";
 
@@ -42,6 +43,12 @@ impl Users {
 
     pub(crate) fn is_enabled(&self) -> bool {
         self.rows.get(&(Bucket::Auth, ENABLED.to_vec())).is_some_and(|it| it[..] == [1])
+    }
+
+    /// As [`SeenUsers::auth`](crate::format::SeenUsers::auth).
+    pub(crate) fn auth(&self) -> u64 {
+        let row = self.rows.get(&(Bucket::Auth, REVISION.to_vec())).and_then(|it| it.first_chunk());
+        row.map_or(0, |it| u64::from_be_bytes(*it) << 1 | u64::from(self.is_enabled()))
     }
 
     pub(crate) fn digest(&self) -> u64 {

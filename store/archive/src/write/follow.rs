@@ -163,10 +163,12 @@ impl Session<'_> {
     fn note(&mut self, reading: Reading) -> anyhow::Result<Option<Break>> {
         let Reading { head, answered_ms, compacted, auth } = reading;
         let header = &mut self.draft.header;
+        // A balancer may have turned to a successor. The next connection finds out.
+        ensure!(head.cluster_id == header.cluster_id, "the source has another cluster id");
         if let Some(found) = resume::contradiction(header, &Head { raft_index: None, ..head }) {
             return Ok(Some(found));
         }
-        // A balancer may have turned to a promoted standby. The next connection finds out.
+        // The same holds for a promoted standby.
         ensure!(
             head.raft_index.is_none_or(|it| it >= header.raft_index),
             "the source has another Raft log"
@@ -248,7 +250,7 @@ impl Session<'_> {
         let header = Arc::new(self.draft.header.clone());
         archiver.metrics.succeed(&header);
         *archiver.written.lock() =
-            Some(Written { header, url: self.link.url.clone(), bytes: self.bytes });
+            Some(Written { header, link: self.link.clone(), bytes: self.bytes });
         archiver.has_written.notify_one();
         self.draft.advance(&file);
         Ok(true)

@@ -5,6 +5,7 @@
 //! writes, and the others wait until it has fallen silent.
 
 mod checked;
+mod comparison;
 mod contents;
 mod destination;
 mod draft;
@@ -96,7 +97,7 @@ pub struct Archiver {
 #[derive(Clone)]
 struct Written {
     header: Arc<Header>,
-    url: String,
+    link: Connection,
     /// Of all segments since the connection began.
     bytes: u64,
 }
@@ -287,6 +288,7 @@ impl Archiver {
             return self.begin(link, promoted_by, &index, None, memory).await;
         };
         resume::note_promotion(&mut tail.header, promoted_by);
+        let replaced = resume::assume_succession(&mut tail.header, &head);
         let noted =
             memory.broken.as_ref().filter(|it| it.0 == tail.header.chain).map(|it| it.1.clone());
         let resumed =
@@ -304,20 +306,24 @@ impl Archiver {
             return Ok(None);
         }
         let why = match resumed {
-            Ok(revisions) => match memory.prover.prove(self, link, head, &tail.header).await? {
-                Ok(contents) => {
-                    self.metrics.note(&tail.header);
-                    *self.users.lock() = tail.header.users;
-                    return Ok(Some((Draft::after(&tail, contents), revisions)));
+            Ok(revisions) => {
+                let is_successor = replaced.is_some();
+                match memory.prover.prove(self, link, head, &tail.header, is_successor).await? {
+                    Ok(contents) => {
+                        self.metrics.note(&tail.header);
+                        *self.users.lock() = tail.header.users;
+                        return Ok(Some((Draft::after(&tail, contents), revisions)));
+                    }
+                    Err(why) => {
+                        memory.broken = Some((tail.header.chain, why.clone()));
+                        why
+                    }
                 }
-                Err(why) => {
-                    memory.broken = Some((tail.header.chain, why.clone()));
-                    why
-                }
-            },
+            }
             Err(_) if memory.is_stranger => Break::Restored("the source is another store".into()),
             Err(why) => why,
         };
+        let why = replaced.unwrap_or(why);
         self.begin(link, promoted_by, &index, Some((&tail.header, why)), memory).await
     }
 

@@ -17,9 +17,9 @@ use super::contents::Contents;
 use super::resume::Break;
 use super::{Archiver, SNAPSHOT_AGAIN};
 use crate::flags::Moment;
-use crate::format::Header;
+use crate::format::{AUTH_BY_NAMES, Header};
 use crate::read::restore::restore;
-use crate::snapshot::{self, path_of, work_file};
+use crate::snapshot::{self, Facts, path_of, work_file};
 
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// After a failure. Nothing is archived meanwhile, and the source may compact.
@@ -71,13 +71,15 @@ impl Prover {
         self.followed = Some((witness, contents));
     }
 
-    /// Returns the keys at the revision of `last`, if the source and the archive agree on them.
+    /// Returns the keys at the revision of `last`, if the source and the archive agree on them. A
+    /// successor with another cluster id must also have the archive's users, or later ones.
     pub(super) async fn prove(
         &mut self,
         archiver: &Archiver,
         link: &Connection,
         head: Head,
         last: &Header,
+        is_successor: bool,
     ) -> anyhow::Result<Result<Contents, Break>> {
         if let Some((mut witness, contents)) = self.followed.take()
             && contents.digest() == last.contents
@@ -87,7 +89,7 @@ impl Prover {
         }
         tokio::time::sleep_until(self.next_snapshot).await;
         let started = clock::now();
-        let compared = compare(archiver, link, last).await;
+        let compared = compare(archiver, link, last, is_successor).await;
         let mut pause = started.elapsed();
         if compared.is_ok() {
             self.failures.reset();
@@ -103,12 +105,16 @@ async fn compare(
     archiver: &Archiver,
     link: &Connection,
     last: &Header,
+    is_successor: bool,
 ) -> anyhow::Result<Result<Contents, Break>> {
     let revision = last.revision;
     let (file, facts) = snapshot::inspect(link, &archiver.options.work_dir).await?;
     anyhow::ensure!(facts.revision >= revision, "{} has sent an outdated snapshot", link.url);
     if facts.compacted > revision {
         return Ok(Err(Break::compacted(revision)));
+    }
+    if is_successor && !continues_users(last, &facts) {
+        return Ok(Err(Break::Restored("the source was restored: it has other users".into())));
     }
     let contents = Contents::read(Arc::new(file), revision).await?;
     let expected = match last.contents {
@@ -122,6 +128,13 @@ async fn compare(
         digest => digest,
     };
     Ok(if contents.digest() == expected { Ok(contents) } else { Err(other_keys(revision)) })
+}
+
+/// Within a chain, a restore relies on the auth revision to grow with each change.
+fn continues_users(last: &Header, facts: &Facts) -> bool {
+    let seen = last.users.unwrap_or_default();
+    (facts.users == seen.digest || facts.auth > seen.auth)
+        && (last.auth & AUTH_BY_NAMES != 0 || facts.auth >= last.auth)
 }
 
 /// A gap may hide a restore, whose old timeline must be kept. The snapshot that ends the gap shows one

@@ -43,6 +43,22 @@ pub(super) fn note_promotion(last: &mut Header, promoted_by: u64) {
     }
 }
 
+/// A store that was made from its source's last snapshot has the same revisions under another cluster
+/// id, as on the way back to etcd. Returns the break that holds unless that is proven.
+pub(super) fn assume_succession(last: &mut Header, head: &Head) -> Option<Break> {
+    let replaced = contradiction(last, head).filter(|_| head.cluster_id != last.cluster_id)?;
+    last.cluster_id = head.cluster_id;
+    last.raft_index = 0;
+    Some(replaced)
+}
+
+/// Whether an etcd was restored since `last`. Until its first restore, its log has an entry for each
+/// revision.
+fn has_new_log(last: &Header, head: &Head) -> bool {
+    last.raft_index >= last.revision.unsigned_abs()
+        && head.raft_index.is_some_and(|it| it < head.revision.unsigned_abs())
+}
+
 /// The revisions after the chain's last one.
 type Resumed = Result<Follower, Break>;
 
@@ -76,10 +92,16 @@ pub(super) async fn check(
     if let Some(found) = noted {
         return Ok(Err(found));
     }
-    if link.compacted_above(revision).await?.is_some() {
+    let is_compacted = link.compacted_above(revision).await?.is_some();
+    let is_far_ahead = head.revision - revision > ETCD_BACKLOG_MAX && record.is_none();
+    if (is_compacted || is_far_ahead) && record.is_none() && has_new_log(last, &head) {
+        let why = "the source was restored: it has more revisions than its Raft log has entries";
+        return Ok(Err(Break::Restored(why.into())));
+    }
+    if is_compacted {
         return Ok(Err(Break::compacted(revision)));
     }
-    if head.revision - revision > ETCD_BACKLOG_MAX && record.is_none() {
+    if is_far_ahead {
         return gap(format!("{} revisions are too many to ask of etcd", head.revision - revision));
     }
     let first_row = last.first_row;

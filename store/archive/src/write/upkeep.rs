@@ -9,6 +9,7 @@ use kijabi_common::clock;
 use kijabi_store_client::Connection;
 
 use super::checked::Checked;
+use super::comparison::{Comparisons, confirm_by_metrics};
 use super::metrics::Task;
 use super::{Archiver, Written, prune};
 use crate::format::{AUTH_BY_NAMES, Header, Snapshot};
@@ -28,17 +29,13 @@ const AGAIN: Backoff = Backoff { min: Duration::from_secs(10), max: Duration::fr
 /// How long a snapshot waits for the segments to reach it.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(600);
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(150);
-/// etcd 3.4 tells of no new password or permission, so its users are compared in a snapshot: this
-/// often at most, and with a pause that is a multiple of the snapshot's duration.
-const COMPARISON_INTERVAL_MIN: Duration = Duration::from_secs(30);
-const COMPARISON_PAUSES: u32 = 100;
 const LAST_USERS_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn run(archiver: &Archiver) -> Infallible {
     let (mut ticks, mut retries) = (clock::every(archiver.interval()), AGAIN.retries());
     let (mut next_review, mut next_snapshot, mut reviewed) = (clock::now(), clock::now(), None);
     let mut checked = Checked::default();
-    let mut next_comparison = clock::now() + COMPARISON_INTERVAL_MIN;
+    let mut comparisons = Comparisons::new();
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
@@ -47,8 +44,8 @@ pub(super) async fn run(archiver: &Archiver) -> Infallible {
         let Some(written) = archiver.written.lock().clone() else { continue };
         let state =
             Some((written.header.auth, written.header.horizon, written.bytes / REVIEW_BYTES));
-        let must_compare = written.header.auth & AUTH_BY_NAMES != 0
-            && clock::now() >= next_comparison.max(next_snapshot);
+        let must_compare =
+            comparisons.need_snapshot(archiver, &written).await && clock::now() >= next_snapshot;
         if clock::now() < next_review && state == reviewed && !must_compare {
             continue;
         }
@@ -80,8 +77,7 @@ pub(super) async fn run(archiver: &Archiver) -> Infallible {
                 + match taken {
                     Ok(took) => {
                         retries.reset();
-                        next_comparison =
-                            clock::now() + COMPARISON_INTERVAL_MIN.max(took * COMPARISON_PAUSES);
+                        comparisons.note_snapshot(took);
                         took * SNAPSHOT_PAUSES
                     }
                     Err(_) => retries.failed().max(started.elapsed()),
@@ -107,7 +103,7 @@ fn is_snapshot_due(index: &Index, last: &Header, keep: Duration) -> bool {
 /// Takes a snapshot from the member that `before` came from.
 async fn download(archiver: &Archiver, before: &Written) -> anyhow::Result<(Connection, Taken)> {
     super::probe(&archiver.folder).await?;
-    let link = super::check_member(archiver.source.connect(&before.url).await?).await?;
+    let link = super::check_member(archiver.source.connect(&before.link.url).await?).await?;
     let head = link.head().await?;
     head.check_continues(before.header.seen()).context("the source has changed")?;
     let (taken, _) = snapshot::take(&link, head, 0, &archiver.options.work_dir).await?;
@@ -186,7 +182,8 @@ pub(super) async fn save_last_users(archiver: &Archiver) {
         let index = archiver.files.current().await?;
         let newest = index.snapshots.keys().rfind(|it| it.chain == last.header.chain);
         let is_same = newest.is_some_and(|it| it.auth == last.header.auth);
-        if is_same && last.header.auth & AUTH_BY_NAMES == 0 {
+        let is_counted = last.header.auth & AUTH_BY_NAMES == 0;
+        if is_same && (is_counted || confirm_by_metrics(archiver, &last).await.unwrap_or(false)) {
             return Ok(());
         }
         let (link, taken) = download(archiver, &last).await?;
