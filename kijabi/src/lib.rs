@@ -47,6 +47,7 @@ pub fn main(commit: &'static str) -> ExitCode {
         None => match kijabi_inspect::plug_in(Path::new(&program), &rest) {
             Some(command) => kijabi_inspect::run(command),
             None => cli::config_file::expand(rest).and_then(cli::kube::expand).and_then(|all| {
+                let all = kijabi_store::arguments::without_private_keys(all);
                 commands::run(cli::kube::parse(std::iter::once(program).chain(all)))
             }),
         },

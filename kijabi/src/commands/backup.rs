@@ -58,10 +58,13 @@ pub(super) fn run(mut command: Backup) -> anyhow::Result<()> {
             Some(backup) => show(backup, &args),
             None => store::status(&args),
         },
-        Backup::Restore(args) if backup::is_backup(&args.file) => anyhow::bail!(
-            "{} is a cluster backup: use `kijabi recover --from-backup` or `kijabi init --from-backup`",
-            args.file.display()
-        ),
+        Backup::Restore(args) if backup::is_backup(&args.file) => {
+            store::refuse_encrypted(&args.file)?;
+            anyhow::bail!(
+                "{} is a cluster backup: use `kijabi recover --from-backup` or `kijabi init --from-backup`",
+                args.file.display()
+            )
+        }
         Backup::Restore(args) => store::restore(&args),
         Backup::Archive(args) => store::run_archiver(args),
         Backup::Deletions(args) => store::archive::deletions(&args),

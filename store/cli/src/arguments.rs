@@ -1,19 +1,52 @@
-//! Keeps passwords and tokens out of the command line that other users see in `ps`.
+//! Keeps passwords, tokens and private keys out of the command line that other users see in `ps`, and
+//! out of error messages.
 
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
 
 /// The flags whose whole value is secret.
 const SECRETS: [&[u8]; 5] =
     [b"password", b"standby-password", b"discovery-password", b"token", b"certificate-key"];
 /// Its value is a name, perhaps followed by a colon and a password.
 const USER: &[u8] = b"user";
+/// The flags that take a public key or the name of a key's file, but may be given the key itself.
+const KEY_FLAGS: [&[u8]; 3] = [b"--identity", b"--recipient", b"--backup-recipient"];
+const PRIVATE_KEY: &[u8] = b"AGE-SECRET-KEY-";
 
 /// Returns the program's name and arguments, and hides their secrets from every later reader. Call it
 /// before a second thread starts.
 pub fn take() -> Vec<OsString> {
-    let given = std::env::args_os().collect();
-    kijabi_allocator::mask_arguments(visible_lengths());
+    let given = without_private_keys(std::env::args_os().collect());
+    let mut visible = visible_lengths();
+    kijabi_allocator::mask_arguments(move |argument: &[u8]| {
+        visible(argument).min(before_private_key(argument).unwrap_or(argument.len()))
+    });
     given
+}
+
+/// Cuts private keys out of a command that has a flag for keys. Its errors quote the arguments, and a
+/// shell may have split the text of a key's file into several.
+pub fn without_private_keys(arguments: Vec<OsString>) -> Vec<OsString> {
+    let is_for_keys = |argument: &OsString| {
+        let name = argument.as_encoded_bytes().split(|byte| *byte == b'=').next();
+        name.is_some_and(|it| KEY_FLAGS.contains(&it))
+    };
+    if !arguments.iter().take_while(|it| *it != "--").any(is_for_keys) {
+        return arguments;
+    }
+    let cut = |argument: OsString| match before_private_key(argument.as_encoded_bytes()) {
+        Some(length) => {
+            OsString::from_vec([&argument.as_encoded_bytes()[..length], b"(hidden)"].concat())
+        }
+        None => argument,
+    };
+    arguments.into_iter().map(cut).collect()
+}
+
+/// How many bytes precede the secret part of a private key of age, if there is one.
+fn before_private_key(argument: &[u8]) -> Option<usize> {
+    let at = argument.windows(PRIVATE_KEY.len()).position(|it| it == PRIVATE_KEY)?;
+    Some(at + PRIVATE_KEY.len())
 }
 
 /// For each argument in turn, how many of its first bytes are no secret.
@@ -49,6 +82,19 @@ fn visible_of_value(flag: &[u8], value: &[u8]) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_private_key_is_cut_only_from_a_command_that_takes_keys() {
+        for (given, kept) in [
+            ("--identity AGE-SECRET-KEY-1Q", "--identity AGE-SECRET-KEY-(hidden)"),
+            ("--recipient=age1,AGE-SECRET-KEY-PQ-1Q", "--recipient=age1,AGE-SECRET-KEY-(hidden)"),
+            ("--identity # AGE-SECRET-KEY-1Q", "--identity # AGE-SECRET-KEY-(hidden)"),
+            ("kv put -- --identity AGE-SECRET-KEY-1Q", "kv put -- --identity AGE-SECRET-KEY-1Q"),
+        ] {
+            let words = without_private_keys(given.split(' ').map(OsString::from).collect());
+            assert_eq!(words, kept.split(' ').collect::<Vec<_>>());
+        }
+    }
 
     #[test]
     fn only_secrets_are_hidden() {

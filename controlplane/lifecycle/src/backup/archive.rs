@@ -229,6 +229,17 @@ fn head(path: &Path) -> Vec<u8> {
 }
 
 fn read(path: &Path, snapshot: Option<&Path>, keys: &Keys) -> anyhow::Result<Contents> {
+    if is_encrypted(path) {
+        // Only a beginning that decrypts shows that the file is whole, but of another kind.
+        let mut name = [0; DESCRIPTION.len()];
+        let is_whole = open(path, keys)?.into_inner().read_exact(&mut name).is_ok();
+        ensure!(
+            !is_whole || name == DESCRIPTION.as_bytes(),
+            "{} is encrypted, and is no backup of a cluster. If it is a store's snapshot, decrypt it \
+             first with `age --decrypt`",
+            path.display()
+        );
+    }
     let description = description_in(open(path, keys)?, path)?;
     let mut archive = open(path, keys)?;
     let (mut files, mut found) = (BTreeMap::new(), String::new());

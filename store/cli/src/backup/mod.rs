@@ -9,6 +9,7 @@ mod keygen;
 mod offline;
 pub mod print;
 
+use std::io::Read as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -33,11 +34,27 @@ pub fn status(args: &flags::Status) -> anyhow::Result<()> {
     if let Some(location) = archive::location(&args.file)? {
         return archive::status(&location, args);
     }
+    refuse_encrypted(&args.file)?;
     refuse_keys(&args.identities, &args.file)?;
     // The error's text includes its causes.
     let file = SnapshotFile::open(&args.file, HashCheck::IfThere);
     let file = file.map_err(|error| anyhow::anyhow!("{error}"))?;
     print::status(&file.status()?, args.output.write_out)
+}
+
+/// Names the cause for a file that would otherwise pass for a damaged snapshot.
+pub fn refuse_encrypted(file: &Path) -> anyhow::Result<()> {
+    let mut head = [0; 32];
+    // Opening a pipe could wait for ever.
+    let is_read = file.is_file()
+        && std::fs::File::open(file).and_then(|mut it| it.read_exact(&mut head)).is_ok();
+    anyhow::ensure!(
+        !is_read || !kijabi_bucket::is_encrypted(&head),
+        "{} is encrypted. If it is a store's snapshot, decrypt it first with `age --decrypt`. If it is \
+         a cluster backup, use `kijabi recover --from-backup` or `kijabi init --from-backup`",
+        file.display()
+    );
+    Ok(())
 }
 
 fn refuse_keys(given: &kijabi_archive::Identities, file: &Path) -> anyhow::Result<()> {
@@ -89,6 +106,7 @@ pub fn restore(args: &flags::Restore) -> anyhow::Result<()> {
     }
     let file = args.file.display();
     args.moment.refuse(&file)?;
+    refuse_encrypted(&args.file)?;
     refuse_keys(&args.identities, &args.file)?;
     anyhow::ensure!(args.snapshot.is_none(), "--snapshot needs an archive, and {file} is none");
     anyhow::ensure!(
@@ -122,6 +140,7 @@ fn restore_file(args: &flags::Restore, file: &Path) -> anyhow::Result<()> {
 
 /// Runs `kijabi import`.
 pub fn import(args: &flags::Import) -> anyhow::Result<()> {
+    refuse_encrypted(&args.source)?;
     let member = args.target.member(args.bump_revision, args.mark_compacted)?;
     let import = Import {
         path: args.source.clone(),
@@ -158,6 +177,7 @@ fn restored(restored: &Restored, data_dir: &Path, format: Format) -> anyhow::Res
 pub fn hash(args: flags::Hash) -> anyhow::Result<()> {
     let format = args.output.write_out;
     if let Some(file) = &args.file {
+        refuse_encrypted(file)?;
         let hash = hash_file(SnapshotFile::open(file, HashCheck::IfThere)?, args.rev)?;
         return print::hashes(&[(file.display().to_string(), hash)], format);
     }
