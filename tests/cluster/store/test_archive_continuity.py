@@ -2,6 +2,7 @@
 
 # ruff: noqa: F811
 
+import json
 import os
 import shutil
 import subprocess
@@ -69,6 +70,88 @@ def test_an_archive_goes_on_across_a_promotion(servers, source, place, is_compac
     assert spans(place) == [(1, 1, last)]
     assert restored(servers, place, f"--to-revision={before[0]}") == before
     assert restored(servers, place) == dump(standby)
+
+
+@pytest.mark.parametrize("state", ["following", "behind", "with a login"])
+def test_an_archive_goes_on_on_the_way_back_to_etcd(servers, source, place, state):
+    etcd, file, login = Member(servers, "etcd"), servers.directory / "back.db", []
+    if state == "with a login":
+        for words in ("user add root:pw", "user grant-role root root", "auth enable"):
+            run("etcdctl", f"--endpoints={source.url}", *words.split())
+        login = ["--user=root:pw"]
+
+    def write(member, key):
+        answer = run("etcdctl", f"--endpoints={member.url}", *login, "put", key, "v", "-wjson")
+        return json.loads(answer)["header"]["revision"]
+
+    archiver = Archiver(source, place, f"--endpoints={source.url},{etcd.url}", *login)
+    archiver.reaches(1)
+    archiver.reaches(write(source, "a"))
+    if state == "behind":
+        archiver.stop()
+    write(source, "b")
+    run("kijabi", "standby", "fence", file, f"--successor={etcd.url}", f"--endpoints={source.url}", *login)
+    run(shutil.which("etcdutl") or "etcdctl", "snapshot", "restore", file, *etcd.identity())
+    etcd.start(ETCD)
+    last = eventually(lambda: write(etcd, "c"))
+    if state == "behind":
+        archiver.start()
+    archiver.reaches(last)
+    assert archiver.metric("last_gap_timestamp_seconds") == 0, archiver.log.read_text()
+    archiver.stop()
+    assert spans(place) == [(1, 1, last)]
+    if not login:
+        assert restored(servers, place) == dump(etcd)
+    undo = ("kv", "undo", "a", "--rev=2", "--dry-run", f"--archive={place}", f"--endpoints={etcd.url}")
+    assert "from timeline 1" in run("kijabi", *undo, *login)
+
+
+@pytest.mark.parametrize("difference", ["keys", "users", "revision"])
+def test_a_store_with_another_cluster_id_and_any_difference_begins_a_timeline(
+    servers, source, place, difference
+):
+    heir, file = Member(servers, "heir"), servers.directory / "early.db"
+    archiver = Archiver(source, place)
+    archiver.reaches(1)
+    end = put(source, "a")
+    run("kijabi", "backup", "save", file, f"--endpoints={source.url}")
+    if difference == "keys":
+        put(source, "order", "paid")
+        end = put(source, "heartbeat")
+    elif difference == "users":
+        source.call("auth/role/add", name="later")
+    archiver.reaches(end)
+    archiver.stop()
+    bump = f"--bump-revision={100 if difference == 'revision' else 0}"
+    run("kijabi", "backup", "restore", file, *heir.identity(), bump, "--mark-compacted=false")
+    start(KIJABI, heir)
+    if difference == "keys":
+        put(heir, "order", "open")
+        put(heir, "heartbeat")
+    Archiver(heir, place).says("begins again")
+    eventually(lambda: [it[::2] for it in spans(place)] == [(1, end), (2, dump(heir)[0])])
+
+
+@pytest.mark.parametrize("source", [ETCD], indirect=True, ids=["etcd"])
+def test_a_gap_does_not_hide_a_restored_etcd_that_only_lacks_keys(servers, source, place):
+    archiver, file = Archiver(source, place), servers.directory / "early.db"
+    archiver.reaches(1)
+    for number in range(100):
+        put(source, f"old{number}")
+    run("kijabi", "backup", "save", file, f"--endpoints={source.url}")
+    archiver.reaches(end := put(source, "lost"))
+    archiver.stop()
+    entries = int(source.call("maintenance/status")["raftIndex"])
+    kill(source)
+    shutil.rmtree(source.directory)
+    run(shutil.which("etcdutl") or "etcdctl", "snapshot", "restore", file, *source.identity())
+    start(ETCD, source)
+    for _ in range(entries):
+        last = put(source, "new")
+    source.call("kv/compaction", revision=last)
+    archiver.start()
+    archiver.reaches(last)
+    assert spans(place) == [(1, 1, end), (2, last, last)] and "Raft log" in status(place)["gaps"][0]
 
 
 def test_a_forced_promotion_begins_a_timeline(servers, source, place):

@@ -129,3 +129,33 @@ def test_stock_age_makes_the_key_and_opens_the_files(servers, source, place):
     ):
         run("age", "-d", "-i", key, "-o", opened := servers.directory / file.name, file)
         assert opened.read_bytes().startswith(start)
+
+
+def test_a_private_key_in_the_place_of_a_public_one_or_a_file_is_not_printed(servers, place):
+    text = keygen(servers.directory / "key")[0].read_text()
+    private = text.split()[-1]
+    (config := servers.directory / "config.yaml").write_text(f"backup-recipient: {private}\n")
+    for words in (
+        ("backup", "archive", place, f"--recipient={private}"),
+        ("backup", "archive", place, "--identity", private),
+        ("backup", "deletions", place, "a", "--identity", text),
+        ("backup", "cluster", place, "--backup-recipient", private),
+        ("init", f"--data-dir={place}", f"--config={config}"),
+    ):
+        said = refused(*words)
+        assert "AGE-SECRET-KEY-(hidden)" in said and private[-20:] not in said, words
+
+
+@needs_age
+def test_a_snapshot_that_stock_age_has_encrypted_is_not_called_damaged(servers, source, place):
+    key, public = keygen(servers.directory / "key")
+    run("kijabi", "backup", "save", plain := servers.directory / "plain", f"--endpoints={source.url}")
+    run("age", "-r", public, "-o", file := servers.directory / "snapshot.age", plain)
+    for words in (
+        ("backup", "status", file, f"--identity={key}"),
+        ("backup", "restore", file, f"--identity={key}", f"--data-dir={place}"),
+        ("backup", "hash", file),
+        ("import", file, f"--data-dir={place}"),
+    ):
+        said = refused(*words)
+        assert "age --decrypt" in said and "damaged" not in said, said

@@ -136,7 +136,36 @@ def test_a_snapshot_follows_a_change_at_once(servers, source, place):
     assert rights(servers, place)[0] == BEFORE - {"bob:pw a"}
 
 
-@pytest.mark.long
+@pytest.mark.parametrize("source", [("etcd",)], indirect=True, ids=["etcd"])
+def test_etcd_3_4_gives_a_snapshot_only_when_its_users_change(servers, source, place):
+    def downloads():
+        lines = source.http.get(f"{source.url}/metrics", timeout=30).text.splitlines()
+        series = 'grpc_server_started_total{grpc_method="Snapshot"'
+        return sum(int(it.split()[-1]) for it in lines if it.startswith(series))
+
+    def is_confirmed(moment):
+        file = servers.directory / "moment.db"
+        file.unlink(missing_ok=True)
+        code, said = attempt(
+            "kijabi", "backup", "restore", place, f"--to-revision={moment}", "--snapshot", file
+        )
+        return code == 0 and "WARNING" not in said
+
+    etcdctl(source, "auth enable")
+    archiver = Archiver(source, place, "--user=root:pw")
+    archiver.reaches(1)
+    archiver.reaches(moment := write(source))
+    eventually(lambda: is_confirmed(moment), pause=1)
+    assert downloads() == 1
+    for count, change in enumerate(
+        ("user revoke-role cat app", "role revoke-permission app b", "role grant-permission app read a"), 2
+    ):
+        etcdctl(source, change)
+        eventually(lambda count=count: len(snapshots(place)) == count)
+    archiver.stop()
+    assert downloads() == 4
+
+
 @pytest.mark.parametrize("source", [ETCD], indirect=True, ids=["etcd"])
 def test_a_change_that_etcd_3_4_does_not_tell_is_found(servers, source, place):
     etcdctl(source, "auth enable")

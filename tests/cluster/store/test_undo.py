@@ -164,6 +164,41 @@ def test_a_lost_reply_is_no_conflict(servers, kind):
 
 
 @stores
+def test_a_key_that_a_write_without_a_reply_may_have_revived_is_named(servers, kind):
+    member = store(servers, kind)
+    fill(member, ["/app/back", "/app/raced"])
+    mistake = delete(member, "/app/", "/app0")
+
+    def interfere():
+        put(member, "/app/raced", "new")
+        delete(member, "/app/raced")
+
+    with Relay(member, interfere, cut=lambda: eventually(lambda: contents(member))) as relay:
+        result = report(relay.url, *APP, f"--rev={mistake}", "--yes", code=3)
+    assert left(result) == {"/app/raced": "perhaps-revived"}
+
+
+@stores
+def test_old_values_are_read_in_pages_also_between_other_keys(servers, kind):
+    member = store(servers, kind)
+    names = [f"/app/{it:04}" for it in range(3000)]
+    fill(member, names)
+    before = contents(member)
+    first = delete(member, "/app/1000", "/app0")
+    last = [delete(member, it) for it in names[:1000:37]][-1]
+
+    def reads():
+        lines = member.http.get(f"{member.url}/metrics", timeout=30).text.splitlines()
+        return next(float(it.split()[1]) for it in lines if it.startswith("etcd_mvcc_range_total "))
+
+    earlier = reads()
+    report(member.url, *APP, f"--rev={first}..{last}", "--dry-run")
+    assert reads() - earlier < 200
+    report(member.url, *APP, f"--rev={first}..{last}", "--yes")
+    assert contents(member) == before
+
+
+@stores
 def test_an_interrupted_undo_goes_on_and_its_reverse_spares_other_writers(servers, kind):
     member = store(servers, kind)
     fill(member, [f"/app/{it}" for it in range(3000)])

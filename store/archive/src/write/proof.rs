@@ -113,8 +113,8 @@ async fn compare(
     if facts.compacted > revision {
         return Ok(Err(Break::compacted(revision)));
     }
-    if is_successor && !continues_users(last, &facts) {
-        return Ok(Err(Break::Restored("the source was restored: it has other users".into())));
+    if is_successor && (facts.raised > revision || !continues_users(last, &facts)) {
+        return Ok(Err(Break::Restored("the source was restored".into())));
     }
     let contents = Contents::read(Arc::new(file), revision).await?;
     let expected = match last.contents {
