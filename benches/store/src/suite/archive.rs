@@ -60,7 +60,6 @@ impl Run<'_> {
             ])
         })
         .await;
-        self.undo(etcd).await;
         let peer = Some(("without `kv top`", rounds));
         self.in_turns("counters, while `kv top` runs", rounds, peer, async |run, side| {
             run.counted(side).await

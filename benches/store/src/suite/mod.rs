@@ -88,7 +88,7 @@ pub struct Options {
     /// given more than once.
     #[arg(long, value_name = "TEXT", value_parser = loads::filter)]
     loads: Vec<String>,
-    /// Shrink the sections `loads`, `disk`, `lists`, `standby` and `archive` to this share of their sizes.
+    /// Shrink the sections `loads`, `disk`, `lists`, `standby`, `archive` and `undo` to this share of their sizes.
     #[arg(long, value_name = "PERCENT", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub load_size: u32,
     /// How long each load of store, ingress and DNS is measured; half of it in the section `loads`.
@@ -142,8 +142,10 @@ pub enum Section {
     Sweeps,
     /// A standby of etcd: catching up, lag, cost to the source, seeding and a move.
     Standby,
-    /// Replaying an archive, the archiver's memory, `kv undo`, and the cost of `kv top`.
+    /// Replaying an archive, the archiver's memory, and the cost of `kv top`.
     Archive,
+    /// `kv undo` of many keys, and of a few out of a large archive.
+    Undo,
 }
 
 fn length(text: &str) -> Result<Duration, String> {
@@ -174,7 +176,7 @@ pub(crate) fn without_kubernetes(suite: clap::Command) -> clap::Command {
     suite
         .about("Measure the store beside etcd, and write a report")
         .mut_arg("sections", |it| {
-            let help = "The sections to run: store, loads, disk, sweeps, standby or archive";
+            let help = "The sections to run: store, loads, disk, sweeps, standby, archive or undo";
             it.default_value("store,loads,disk").hide_possible_values(true).help(help)
         })
         .mut_args(|it| match it.get_id().as_str() {
@@ -225,11 +227,12 @@ pub(crate) async fn run(
                 | Section::Sweeps
                 | Section::Standby
                 | Section::Archive
+                | Section::Undo
         )
     };
     anyhow::ensure!(
         kubernetes.is_some() || options.sections.iter().all(is_of_store),
-        "this program has only the sections store, loads, disk, sweeps, standby and archive; `kijabi` has all"
+        "this program has only the sections store, loads, disk, sweeps, standby, archive and undo; `kijabi` has all"
     );
     let mut run = Run { kubernetes, ..Run::new(options, common)? };
     if is_remote {
@@ -253,6 +256,7 @@ fn warn_of_unused_flags(options: &Options, is_remote: bool) {
     let has_store = is_remote || has(Section::Store);
     let has_loads = has(Section::Loads) || has(Section::Disk) || has(Section::Sweeps);
     let has_cluster = has(Section::Cluster) || has(Section::Growth);
+    let has_tools = [Section::Standby, Section::Archive, Section::Undo].into_iter().any(has);
     let has_kubernetes = has(Section::Cluster) || has(Section::Lists);
     unused_flags::warn("suite", |flag| match flag {
         "json" | "quiet" => true,
@@ -268,21 +272,11 @@ fn warn_of_unused_flags(options: &Options, is_remote: bool) {
         ("rounds", is_remote || options.sections != [Section::Loads]),
         ("loads", has(Section::Loads)),
         ("load-rounds", has(Section::Loads)),
-        (
-            "load-size",
-            has_loads || [Section::Lists, Section::Standby, Section::Archive].into_iter().any(has),
-        ),
+        ("load-size", has_loads || has_tools || has(Section::Lists)),
         ("nodes", has_cluster),
         ("applications", has_cluster),
         ("kubernetes-rounds", has_kubernetes && options.previous.is_none()),
-        (
-            "each",
-            has_store
-                || has_loads
-                || [Section::Ingress, Section::Dns, Section::Standby, Section::Archive]
-                    .into_iter()
-                    .any(has),
-        ),
+        ("each", has_store || has_loads || has_tools || has(Section::Ingress) || has(Section::Dns)),
     ] {
         if !applies && unused_flags::is_given(flag) {
             eprintln!("warning: --{flag} has no effect on this run of `bench suite`");
@@ -350,6 +344,7 @@ impl<'a> Run<'a> {
                 Section::Sweeps => self.sweeps().await?,
                 Section::Standby => self.standby().await,
                 Section::Archive => self.archive().await,
+                Section::Undo => self.undo().await,
                 Section::Cluster
                 | Section::Lists
                 | Section::Growth

@@ -35,7 +35,8 @@ impl Run<'_> {
                     | Section::Loads
                     | Section::Disk
                     | Section::Sweeps
-                    | Section::Archive,
+                    | Section::Archive
+                    | Section::Undo,
                     _,
                 ) => &["etcd"],
                 (Section::Standby, _) => &["etcd", "etcdctl"],

@@ -1,4 +1,4 @@
-//! `kv undo` in the section `archive`: of many keys, and of a few out of a large archive.
+//! The section `undo`: `kv undo` of many keys, and of a few out of a large archive.
 
 use std::time::Duration;
 
@@ -22,8 +22,11 @@ const RATES: [&str; 2] = ["keys a second, into Kijabi", "keys a second, into etc
 const MEMORY_POLL: Duration = Duration::from_millis(5);
 
 impl Run<'_> {
-    pub(super) async fn undo(&mut self, etcd: &Program) {
-        let rounds = self.options.rounds;
+    pub(super) async fn undo(&mut self) {
+        let Some(etcd) = self.peer("etcd").await.map(Program::etcd) else {
+            return self.problem("the section undo needs etcd, and cannot use --previous".into());
+        };
+        let (etcd, rounds) = (&etcd, self.options.rounds);
         let keys = self.scaled(MANY_KEYS);
         let section = format!("archive: `kv undo` of {keys} deleted keys");
         self.in_turns(
