@@ -72,7 +72,7 @@ impl State {
 
     /// Writes the rows from `queue` to a file in `path`, and moves it into a column family.
     fn add_file(&self, family: &str, path: &Path, queue: Receiver<Chunk>) -> Result<(), Fault> {
-        let options = family_options(&self.cache);
+        let options = family_options(family, &self.cache, self.compactions());
         let mut writer = SstFileWriter::create(&options);
         writer.open(path).map_err(Fault::from_rocksdb)?;
         for (key, value) in queue.into_iter().flatten() {
