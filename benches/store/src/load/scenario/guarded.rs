@@ -36,13 +36,14 @@ pub(super) async fn updates(target: &Target) -> Measured {
     let revisions = vec![Cell::new(0); keys.count];
     let update = async |at: usize| swap(&channel, sized(keys, at).put(at), &revisions[at]).await;
     let first = channel.revision().await? + 1;
+    // A short run would otherwise measure only first updates, and no object with a history.
     let creating = concurrently(CLIENTS, async |client| {
-        for at in client * each..(client + 1) * each {
+        for at in (client * each..(client + 1) * each).cycle().take(2 * each) {
             update(at).await?;
         }
         Ok(())
     });
-    tokio::try_join!(creating, expect(&stream, keys, first, keys.count))?;
+    tokio::try_join!(creating, expect(&stream, keys, first, 2 * keys.count))?;
     target.settle().await;
 
     let meters = Meters::new(Vec::new(), &target.dialer()?);
