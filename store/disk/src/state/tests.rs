@@ -238,7 +238,7 @@ fn flushed_files_pile_up_without_a_stall_while_compactions_are_stopped() {
     assert_eq!(state.level_0_bytes().unwrap(), 3 << 20);
     state.allow_compactions(true);
     state.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).unwrap();
-    assert!(state.size().unwrap() < 1 << 20 && state.compactions() == Compactions::Running);
+    assert_eq!((state.level_0_bytes().unwrap(), state.compactions()), (0, Compactions::Running));
 }
 
 #[test]
