@@ -28,6 +28,8 @@ from store.archives import (
 pytestmark = pytest.mark.timeout(900)
 
 OLDER = os.environ.get("KIJABI_OLDER_BINARY", "")
+# That of the same release as the etcd.
+RESTORER = shutil.which(os.path.join(os.path.dirname(ETCD[0]), "etcdutl")) or "etcdctl"
 
 
 def lengthen_log(member):
@@ -91,7 +93,7 @@ def test_an_archive_goes_on_on_the_way_back_to_etcd(servers, source, place, stat
         archiver.stop()
     write(source, "b")
     run("kijabi", "standby", "fence", file, f"--successor={etcd.url}", f"--endpoints={source.url}", *login)
-    run(shutil.which("etcdutl") or "etcdctl", "snapshot", "restore", file, *etcd.identity())
+    run(RESTORER, "snapshot", "restore", file, *etcd.identity())
     etcd.start(ETCD)
     last = eventually(lambda: write(etcd, "c"))
     if state == "behind":
@@ -144,7 +146,7 @@ def test_a_gap_does_not_hide_a_restored_etcd_that_only_lacks_keys(servers, sourc
     entries = int(source.call("maintenance/status")["raftIndex"])
     kill(source)
     shutil.rmtree(source.directory)
-    run(shutil.which("etcdutl") or "etcdctl", "snapshot", "restore", file, *source.identity())
+    run(RESTORER, "snapshot", "restore", file, *source.identity())
     start(ETCD, source)
     for _ in range(entries):
         last = put(source, "new")
@@ -181,7 +183,7 @@ def test_a_restored_etcd_with_other_keys_begins_a_timeline(servers, source, plac
     archiver.stop()
     kill(source)
     shutil.rmtree(source.directory)
-    run(shutil.which("etcdutl") or "etcdctl", "snapshot", "restore", file, *source.identity())
+    run(RESTORER, "snapshot", "restore", file, *source.identity())
     start(ETCD, source)
     put(source, "order", "open")
     assert put(source, "heartbeat") == end
